@@ -19,9 +19,11 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable, Collection, Hashable, Mapping, Sequence
 from types import ModuleType
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeVar
 
 __all__ = ["Place", "Violation", "Visits", "gathered", "unreached", "watch", "watched"]
+
+T = TypeVar("T")
 
 
 class Violation(NamedTuple):
@@ -46,6 +48,7 @@ class Visits:
     """
 
     __slots__ = (
+        "_shared",
         "counts",
         "damaged",
         "node",
@@ -63,6 +66,14 @@ class Visits:
         self.statements: dict[tuple[Hashable, ...], tuple[Any, str]] = {}
         self.violations: dict[str, Violation] = {}
         self.damaged: set[str] = set()
+        self._shared: dict[Hashable, Any] = {}
+
+    def shared(self, key: Hashable, make: Callable[[], T]) -> T:
+        """An object that all nodes of the run share for an invariant; the first call makes it."""
+        shared: T | None = self._shared.get(key)
+        if shared is None:
+            shared = self._shared[key] = make()
+        return shared
 
     def violate(self, violation: Violation) -> None:
         """Keep the first violation of each invariant, as later ones are mostly its consequences."""

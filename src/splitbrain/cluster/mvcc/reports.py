@@ -31,10 +31,7 @@ from splitbrain.env.places import watched
 def _database() -> Database | None:
     """The database of the current simulation; None outside simulation."""
     visits = watched()
-    if visits is None:
-        return None
-    database: Database = visits.statements.setdefault(("database",), (Database(), ""))[0]
-    return database
+    return None if visits is None else visits.shared("database", Database)
 
 
 def note_outcome(start_ts: int, commit_ts: int, *, serializable: bool = False) -> None:

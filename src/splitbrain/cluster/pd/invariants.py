@@ -38,7 +38,7 @@ def note_ids(ids: Iterable[int]) -> None:
     visits = watched()
     if visits is None:
         return
-    allocated_ids = visits.statements.setdefault(("given ids",), (set[int](), ""))[0]
+    allocated_ids = visits.shared("allocated ids", set[int])
     for id_ in ids:
         REPEATED_ID.unless(id_ not in allocated_ids, (id_,))
         allocated_ids.add(id_)

@@ -256,8 +256,7 @@ class Member:
         if visits is None:
             return
         self._core, self._member_on, self._now_ns = core, member_on, now_ns
-        key = (self._invariants.name, *self._group_key)
-        self._roster = visits.statements.setdefault(key, (_Roster(), ""))[0]
+        self._roster = visits.shared((self._invariants.name, self._group_key), _Roster)
         self._roster.members[core.node] = self
         if core.node not in visits.damaged and not core.in_lease():
             self._check_leases(core.term + 1, self._roster)
@@ -393,11 +392,10 @@ class Member:
 
     def _majority_agrees(self, agrees: Callable[[str], bool]) -> bool:
         """Do more than half of the voters agree, in a joint configuration of each half?"""
-        return all(
-            sum(map(agrees, half)) > len(half) // 2
-            for half in (self._core.voters, self._core.outgoing)
-            if half
-        )
+        for half in self._core.voters, self._core.outgoing:
+            if half and sum(map(agrees, half)) <= len(half) // 2:
+                return False
+        return True
 
     # -- committed entries -----------------------------------------------------------------------
 
@@ -437,7 +435,7 @@ class Member:
         To be called before it applies anything, because that may change the voters.
         """
         core, log = self._core, self._core.log
-        if not self._leads_in(self._leader_term) or log.commit <= self._checked_commit:
+        if log.commit <= self._checked_commit or not self._leads_in(self._leader_term):
             return
         key = (*self._group_key, core.term)
         self._invariants.old_term_commit.unless(_term(log, log.commit) == core.term, key)

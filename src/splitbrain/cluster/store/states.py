@@ -39,7 +39,7 @@ def _table() -> _Table | None:
     visits = watched()
     if visits is None:
         return None
-    table: _Table = visits.statements.setdefault(("all keys",), (_Table(), ""))[0]
+    table = visits.shared("all keys", _Table)
     return None if table.is_partial else table
 
 
