@@ -25,6 +25,7 @@ from splitbrain.checkers.phases import phase_marks
 from splitbrain.checkers.verdict import INVALID, Result, Verdict
 from splitbrain.commands.cause import cause_of
 from splitbrain.commands.judge import EXIT_CODES, judge_run
+from splitbrain.commands.limits import rare_garbage_collection
 from splitbrain.commands.mark import marks_of
 from splitbrain.commands.report import write_run_report
 from splitbrain.commands.signals import Signals
@@ -271,6 +272,7 @@ class _Judgement(msgspec.Struct, frozen=True, kw_only=True):
     result: Result
 
 
+@rare_garbage_collection()
 def _judge(test: Test, catalog: Catalog, directory: Path) -> _Judgement:
     """Judge the run by its files."""
     run = read_run(directory)
@@ -296,6 +298,7 @@ def _with_triggers(
     return msgspec.structs.replace(judgement, result=result), outcome
 
 
+@rare_garbage_collection()
 def _finish(judgement: _Judgement, outcome: RunOutcome) -> Finished:
     """Write the report, and return the result of the run."""
     run, parts, result = judgement.run, judgement.parts, judgement.result

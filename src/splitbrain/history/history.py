@@ -278,6 +278,9 @@ class Frozen(enum.Enum):
     __str__ = __repr__
 
 
+_SCALARS = frozenset({int, str, float, type(None)})
+
+
 def freeze(value: Any) -> Any:
     """A hashable form of a JSON-able value; equal if and only if the values are equal.
 
@@ -286,10 +289,12 @@ def freeze(value: Any) -> Any:
     >>> freeze([1, [2, None], {"b": [3], "a": True}])
     (1, (2, None), (map, ('a', true), ('b', (3,))))
     """
+    if type(value) in _SCALARS:  # most values; the test for a Mapping below is slow
+        return value
     if value is True or value is False:
         return Frozen.TRUE if value else Frozen.FALSE
     if isinstance(value, list | tuple):
-        return tuple(freeze(item) for item in value)
+        return tuple([freeze(item) for item in value])
     if isinstance(value, Mapping):
         pairs = [(freeze(name), freeze(item)) for name, item in value.items()]
         return (Frozen.MAP, *sorted(pairs, key=repr))

@@ -118,4 +118,6 @@ class Balancer:
         )
 
     def _store(self, node: str) -> _Store:
-        return self._stores.setdefault(node, _Store())
+        if node not in self._stores:
+            self._stores[node] = _Store()
+        return self._stores[node]

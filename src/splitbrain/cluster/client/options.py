@@ -74,6 +74,13 @@ class ClientOptions(msgspec.Struct, frozen=True, kw_only=True):
     group_wait_s: float = 0.1
 
 
+_TXN_CHOICES = {
+    "isolation": get_args(TxnIsolation),
+    "commit_path": get_args(CommitPath),
+    "read_from": get_args(ReadFrom),
+}
+
+
 class TxnOptions(msgspec.Struct, frozen=True, kw_only=True):
     """Options of one transaction.
 
@@ -111,13 +118,9 @@ class TxnOptions(msgspec.Struct, frozen=True, kw_only=True):
     batch_bytes: int = 16 * 1024
 
     def __post_init__(self) -> None:
-        for name, choices in (
-            ("isolation", TxnIsolation),
-            ("commit_path", CommitPath),
-            ("read_from", ReadFrom),
-        ):
-            if getattr(self, name) not in get_args(choices):
-                names = ", ".join(get_args(choices))
+        for name, choices in _TXN_CHOICES.items():
+            if getattr(self, name) not in choices:
+                names = ", ".join(choices)
                 raise RequestError(f"{name}={getattr(self, name)!r}; known: {names}")
         if self.lock_ttl_ms < 1:
             raise RequestError(f"lock_ttl_ms={self.lock_ttl_ms}; give 1 or more")

@@ -381,12 +381,18 @@ class RegionClient:
         """The best replica that was not tried yet and whose store's breaker is closed."""
         now_ns = self.pacer.monotonic_ns()
         location, read_from = state.location, state.read_from
+        leader = location.leader
+        if (
+            read_from == "leader"
+            and leader is not None
+            and leader in location.region.peers
+            and self._may_ask(leader, state, now_ns)
+        ):
+            return leader, self.cache.store(leader.store_id)  # nearly always; saves the sorting
         candidates = (
             peer
             for peer in self.replicas(location, read_from)
-            if peer.id not in state.tried_peers
-            and self.cache.store(peer.store_id) is not None
-            and self._breaker(peer.store_id).allows_request(now_ns)
+            if self._may_ask(peer, state, now_ns)
         )
         peer = next(candidates, None)
         if peer is None:
@@ -400,6 +406,13 @@ class RegionClient:
                 ]
             )
         return peer, self.cache.store(peer.store_id)
+
+    def _may_ask(self, peer: Peer, state: _SendState, now_ns: int) -> bool:
+        return (
+            peer.id not in state.tried_peers
+            and self.cache.store(peer.store_id) is not None
+            and self._breaker(peer.store_id).allows_request(now_ns)
+        )
 
     def replicas(self, location: RegionLocation, read_from: ReadFrom) -> list[Peer]:
         """The peers of a region in the order in which to ask them; equal ones take turns."""

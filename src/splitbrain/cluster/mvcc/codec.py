@@ -32,22 +32,21 @@ TS_MAX = 2**64 - 1
 
 LOGICAL_BITS = 18
 _GROUP = 8
-_FULL_MARKER = 0xFF
-_PADDING = bytes(_GROUP)
-_MARKERS = tuple(bytes((_FULL_MARKER - padding,)) for padding in range(_GROUP + 1))
+_FULL_MARKER = b"\xff"
+_ENDINGS = tuple(bytes(padding) + bytes([0xFF - padding]) for padding in range(_GROUP, 0, -1))
+"""Padding and marker of the last group, by the number of the key's bytes in it."""
 _SUFFIX = struct.Struct(">Q")
 
 
 def encode_key(key: bytes) -> bytes:
     """The encoded form of a user key."""
-    length = len(key)
-    if length < _GROUP:
-        return key + _PADDING[length:] + _MARKERS[_GROUP - length]
-    parts: list[bytes] = []
-    for start in range(0, length + 1, _GROUP):
-        group = key[start : start + _GROUP]
-        parts += group, _PADDING[len(group) :], _MARKERS[_GROUP - len(group)]
-    return b"".join(parts)
+    groups = []
+    start, length = 0, len(key)
+    while start + _GROUP <= length:
+        groups.append(key[start : start + _GROUP])
+        start += _GROUP
+    groups.append(key[start:] + _ENDINGS[length - start])
+    return _FULL_MARKER.join(groups)
 
 
 def encode_bound(key: bytes) -> bytes:
@@ -61,18 +60,12 @@ def decode_key(encoded: bytes) -> bytes:
     Raises:
         ValueError: this is not an encoded key.
     """
-    parts: list[bytes] = []
-    for start in range(0, len(encoded), _GROUP + 1):
-        group, marker = encoded[start : start + _GROUP], encoded[start + _GROUP :][:1]
-        padding = _FULL_MARKER - marker[0] if marker else _FULL_MARKER
-        is_last = start + _GROUP + 1 == len(encoded)
-        if not (0 < padding <= _GROUP if is_last else padding == 0):
-            break
-        parts.append(group[: _GROUP - padding])
-        if is_last:
-            key = b"".join(parts)
-            if encode_key(key) == encoded:
-                return key
+    if encoded:
+        padded_key = bytearray(encoded)
+        del padded_key[_GROUP :: _GROUP + 1]  # the markers
+        key = bytes(padded_key[: encoded[-1] - 0xFF])
+        if encode_key(key) == encoded:
+            return key
     raise ValueError(f"not an encoded key: {encoded.hex()}")
 
 

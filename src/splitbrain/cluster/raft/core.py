@@ -1080,13 +1080,10 @@ class Raft:
 
         Learners do not count, nor does a leader that is not a voter.
         """
-        progress = self.progress
-        return min(
-            [
-                sorted([value_of(progress[name]) for name in half])[-quorum]
-                for half, quorum in self._majorities[purpose]
-            ]
-        )
+        progress_of, lowest = self.progress.__getitem__, []
+        for half, quorum in self._majorities[purpose]:
+            lowest.append(sorted(map(value_of, map(progress_of, half)))[-quorum])
+        return min(lowest)
 
     def propose_conf(
         self, *changes: ConfChange, joint: bool = False, context: bytes = b""
