@@ -14,7 +14,7 @@ from splitbrain.cluster.client.failpoints import Dropped
 from splitbrain.cluster.client.options import CommitPath, TxnIsolation, TxnOptions
 from splitbrain.cluster.client.snapshot import ScannedRange
 from splitbrain.cluster.client.txn import Transaction, TxnClient
-from splitbrain.errors import Definite
+from splitbrain.errors import Definite, RequestError
 from splitbrain.systems.minitikv.conflicts import conflict_gauges
 
 from .simulated import Cluster, on_cluster
@@ -298,6 +298,14 @@ def test_a_read_as_of_an_older_timestamp_writes_nothing() -> None:
         with pytest.raises(Definite, match="read-only"):
             await txn.put(b"x", b"3")
         await txn.commit()
+
+    on_cluster(main)
+
+
+def test_there_is_no_safe_timestamp_of_no_keys() -> None:
+    async def main(cluster: Cluster) -> None:
+        with pytest.raises(RequestError, match="at least one key"):
+            await cluster.client().safe_timestamp([])
 
     on_cluster(main)
 

@@ -58,7 +58,7 @@ from splitbrain.cluster.messages.txn import Mutation, MutationKind, PessimisticL
 from splitbrain.cluster.mvcc.reports import note_outcome, note_version
 from splitbrain.env import Caller, Pacer
 from splitbrain.env.random import Stream
-from splitbrain.errors import Definite
+from splitbrain.errors import Definite, RequestError
 
 T = TypeVar("T")
 _SAFE_POINT_REFRESH_NS = 1_000_000_000
@@ -127,7 +127,12 @@ class TxnClient:
 
         Raises:
             Definite: no replica of some region had one in time; ``data-not-ready`` or another code.
+            RequestError: ``keys`` is empty.
         """
+        if not keys:
+            raise RequestError(
+                "a safe timestamp needs at least one key: each region has its own"
+            )
         regions = self.regions
         budget = regions.new_budget()
         try:
