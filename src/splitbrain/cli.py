@@ -19,8 +19,10 @@ from splitbrain.errors import RequestError
 from splitbrain.printing import (
     JSON,
     LOAD,
+    POSITIVE,
     STORE,
     Group,
+    NumberRange,
     announce,
     combined_row,
     error_row,
@@ -33,7 +35,6 @@ from splitbrain.printing import (
     verdict_counts,
 )
 
-POSITIVE = click.FloatRange(min=0, min_open=True)
 TALLY_ABOVE = 10
 """If more paths are checked, a last line counts their verdicts."""
 
@@ -344,7 +345,7 @@ def report(run_directory: Path, output: Path | None, load: tuple[str, ...]) -> N
 @main.command()
 @click.option(
     "--seconds",
-    type=click.FloatRange(min=10.0),
+    type=NumberRange(min=10.0),
     default=20.0,
     show_default=True,
     help="Length of each run.",

@@ -6,6 +6,8 @@ from pathlib import Path
 
 import click
 
+from splitbrain.printing import NumberRange
+
 
 @click.command()
 @click.option(
@@ -30,7 +32,7 @@ import click
 )
 @click.option(
     "--max-age",
-    type=click.FloatRange(0.1, 1e9),
+    type=NumberRange(0.1, 1e9),
     default=60.0,
     show_default=True,
     help="Seconds after which a value is no longer read from the cache.",

@@ -18,11 +18,12 @@ from splitbrain.contracts.durations import duration_words
 from splitbrain.contracts.settings import SETTINGS
 from splitbrain.errors import RequestError
 from splitbrain.live import LiveLine
-from splitbrain.printing import JSON, LOAD, STORE, leave, setting_option
+from splitbrain.printing import JSON, LOAD, POSITIVE, STORE, leave, setting_option
 from splitbrain.results.text import plural
 
 if TYPE_CHECKING:
     from splitbrain.commands.hunt.execution import Figures, HuntResult, Request
+    from splitbrain.commands.hunt.findings import Knowledge
     from splitbrain.results.hunts import Finding, HuntOutput, Shrunk, Trial
 
 _EXCLUDED_SETTINGS = ("workload", "seed", "faults", "skip_unsupported", "operations", "load")
@@ -55,7 +56,7 @@ def _test_settings(command: Callable[..., Any]) -> Callable[..., Any]:
 @click.argument("workloads", nargs=-1, metavar="[WORKLOAD ...]")
 @click.option(
     "--minutes",
-    type=click.FloatRange(min=0, min_open=True),
+    type=POSITIVE,
     default=10.0,
     show_default=True,
     help="Length of the hunt.",
@@ -161,7 +162,7 @@ def hunt(
 @click.argument("bugs", nargs=-1, metavar="[BUG ...]")
 @click.option(
     "--minutes",
-    type=click.FloatRange(min=0, min_open=True),
+    type=POSITIVE,
     default=10.0,
     show_default=True,
     help="Processor time for each bug, over all campaigns.",
@@ -258,16 +259,15 @@ class Screen:
         from splitbrain.commands.hunt.findings import by_cause
 
         knowledge = outcome.own
-        self._print(
-            f"{plural(knowledge.runs, 'run')} of {duration_words(knowledge.simulated_s)} in all, in "
-            f"{duration_words(knowledge.processor_s)} of processor time: "
-            f"{plural(len(by_cause(outcome.findings)), 'finding')}"
-        )
+        finding_count = len(by_cause(outcome.findings))
+        self._print(f"{_effort_text(knowledge)}: {plural(finding_count, 'finding')}")
         for reason, tally in knowledge.undecided.items():
             self._print(f"undecided  {plural(tally.runs, 'run')}: {reason}")
         if places:
-            reached = len(outcome.places.intersection(places))
+            reached = len(outcome.total.places.keys() & places)
             self._print(f"places     {reached} of {len(places)} reached so far")
+        if outcome.total.runs > knowledge.runs:
+            self._print(f"all hunts  {_effort_text(outcome.total)}")
         self._print(f"directory  {request.directory}, seed {request.seed}")
         if self._json:
             click.echo(msgspec.json.encode(hunt_output(request, outcome, places)))
@@ -281,6 +281,13 @@ class Trials(Screen):
 
     def trial(self, trial: Trial) -> None:
         self._print(trial_text(trial))
+
+
+def _effort_text(knowledge: Knowledge) -> str:
+    return (
+        f"{plural(knowledge.runs, 'run')} of {duration_words(knowledge.simulated_s)} in all, in "
+        f"{duration_words(knowledge.processor_s)} of processor time"
+    )
 
 
 def trial_text(trial: Trial) -> str:
@@ -315,7 +322,7 @@ def hunt_output(request: Request, outcome: HuntResult, places: Sequence[str]) ->
         processor_seconds=knowledge.processor_s,
         undecided={reason: tally.runs for reason, tally in knowledge.undecided.items()},
         places={name: tally.runs for name, tally in knowledge.places.items()},
-        never_reached=tuple(name for name in places if name not in outcome.places),
+        never_reached=tuple(name for name in places if name not in outcome.total.places),
         findings=tuple(knowledge.findings.values()),
         directory=str(request.directory),
     )

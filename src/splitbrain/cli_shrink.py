@@ -12,7 +12,7 @@ import click
 import msgspec
 
 from splitbrain.live import LiveLine
-from splitbrain.printing import JSON, LOAD, STORE, leave, print_finished, run_row
+from splitbrain.printing import JSON, LOAD, POSITIVE, STORE, leave, print_finished, run_row
 from splitbrain.results.text import plural
 
 if TYPE_CHECKING:
@@ -25,7 +25,7 @@ RUN = click.argument("run", metavar="RUN", type=click.Path(path_type=Path))
 @RUN
 @click.option(
     "--minutes",
-    type=click.FloatRange(min=0, min_open=True),
+    type=POSITIVE,
     default=5.0,
     show_default=True,
     help="Time limit: of processor time if the run was simulated.",

@@ -14,6 +14,8 @@ import click
 import msgspec
 from click.core import ParameterSource
 
+from splitbrain.printing import NumberRange
+
 if TYPE_CHECKING:
     from rich.live import Live
 
@@ -66,7 +68,7 @@ _LOG_INTERVAL_S = 10.0
 )
 @click.option(
     "--growth",
-    type=click.FloatRange(0.01, 1000),
+    type=NumberRange(0.01, 1000),
     metavar="FACTOR",
     help="Of --dry-run: print the steps of a simulated week in which data grow by this factor.",
 )

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import json
+import math
 import os
 import select
 import sys
@@ -43,6 +44,21 @@ STORE = click.option(
 )
 JSON = click.option("--json", "as_json", is_flag=True, help="One JSON object on stdout.")
 """Options of many commands."""
+
+
+class NumberRange(click.FloatRange):
+    """Like click's range, which lets ``nan`` pass: a time limit of that would never be reached."""
+
+    def convert(
+        self, value: Any, param: click.Parameter | None, ctx: click.Context | None
+    ) -> Any:
+        number = super().convert(value, param, ctx)
+        if math.isnan(number):
+            self.fail(f"{value} is not a number", param, ctx)
+        return number
+
+
+POSITIVE = NumberRange(min=0, min_open=True)
 
 
 def setting_option(setting: Setting) -> Callable[[Any], Any]:

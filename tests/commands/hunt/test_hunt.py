@@ -8,6 +8,7 @@ from typing import Any
 import msgspec
 import pytest
 
+from splitbrain.cli_hunt import Screen
 from splitbrain.commands.drill.matrix import Catalogs
 from splitbrain.commands.hunt.execution import Hunt, Request
 from splitbrain.commands.hunt.findings import Knowledge, Tally
@@ -155,6 +156,19 @@ def test_the_next_hunt_tries_first_what_the_last_one_found(tmp_path: Path) -> No
     assert knowledge.places.keys() == {"leader-changed"}
 
 
+def test_the_summary_adds_up_the_parts_of_a_campaign(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    summaries = []
+    for _ in range(2):
+        hunt_result, _ = hunt(tmp_path, Scripted({}))
+        Screen(as_json=False).end(Request(directory=tmp_path), hunt_result, ["leader-changed"])
+        summaries.append(capsys.readouterr().out)
+    assert summaries[0].splitlines()[0] == summaries[1].splitlines()[0]
+    assert "all hunts" not in summaries[0]
+    assert f"all hunts  {2 * hunt_result.own.runs} runs" in summaries[1]
+
+
 def test_what_does_not_fail_again_is_kept_and_not_shrunk(tmp_path: Path) -> None:
     _, watcher = hunt(tmp_path, Scripted({3: STALE}, repeat_cause=None), first=True)
     (finding,) = watcher.findings
@@ -257,6 +271,7 @@ def test_what_cannot_be_kept_is_said_once(tmp_path: Path) -> None:
         (("--system", "redis"), 4, "redis"),
         (("--bug", "no-such"), 2, "unknown bug"),
         (("--minutes", "0"), 2, "0"),
+        (("--minutes", "nan"), 2, "not a number"),
         (("--option", "kyes=3"), 2, "keys"),
     ],
 )

@@ -91,13 +91,13 @@ class HuntResult(msgspec.Struct, frozen=True, kw_only=True):
 
     Attributes:
         own: what this hunt has learnt, without the knowledge of earlier ones.
-        places: the names of the places that any hunt has reached.
+        total: what all hunts in its directory have learnt, this one included.
         interrupted: the user ended it early.
         saved: everything that it has learnt is in its directory.
     """
 
     own: Knowledge
-    places: frozenset[str]
+    total: Knowledge
     seconds: float
     interrupted: bool
     saved: bool
@@ -189,7 +189,7 @@ class Hunt:
         self._save()
         return HuntResult(
             own=self._own_knowledge,
-            places=frozenset(self._knowledge.places),
+            total=self._knowledge,
             seconds=self._seconds,
             interrupted=self._is_stopped(),
             saved=not self._complaint,
