@@ -39,11 +39,26 @@ def test_replicas_that_apply_different_entries(bugs):
     assert ("different-entries" in run.kinds) == bool(bugs) == bool(run.kinds)
     if bugs:
         explanations = [
-            anomaly.explanation for anomaly in run.result.checkers["invariants"].anomalies
+            anomaly.explanation for anomaly in run.result.checkers["node-invariants"].anomalies
         ]
         assert any(
             "replicas of region 1 apply different entries at" in text for text in explanations
         )
+
+
+def test_a_broken_invariant_hides_no_anomaly_of_the_stored_records():
+    spec = TestSpec(
+        workload="append",
+        substrate="sim",
+        nodes=("n1",),
+        time_limit_s=1.0,
+        bugs=("tells-later-ts",),
+        options={"commit-path": "2pc"},
+        seed=1,
+    )
+    assert {"two-outcomes", "commit-ts-mistold"} <= set(
+        run_in_memory(spec, catalogs.builtin()).kinds
+    )
 
 
 @pytest.mark.parametrize(

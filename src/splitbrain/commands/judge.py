@@ -20,7 +20,7 @@ from splitbrain.checkers.budget import Budget, BudgetExhausted
 from splitbrain.checkers.compose import compose
 from splitbrain.checkers.earned import Earned, Expectation
 from splitbrain.checkers.function_filter import Except
-from splitbrain.checkers.invariants import InvariantChecker, breaks_invariants
+from splitbrain.checkers.invariants import NODE_INVARIANTS, InvariantChecker, breaks_invariants
 from splitbrain.checkers.lost_table import LOST_TABLE, LostTableChecker, misses_table
 from splitbrain.checkers.node_crash import NodeCrashChecker
 from splitbrain.checkers.replicas import REPLICAS
@@ -114,7 +114,7 @@ def judge_run(
         "stats": StatsChecker(),
     }
     if breaks_invariants(history):
-        checkers["invariants"] = InvariantChecker()
+        checkers[NODE_INVARIANTS] = InvariantChecker()
     if misses_table(history):
         checkers.setdefault(LOST_TABLE, LostTableChecker())
     if REPLICAS in checkers:  # last: that a run tested nothing is reported first

@@ -8,8 +8,8 @@ whether that contradicts the statements of other nodes, or of the same node befo
     ONE_LEADER.state((region, term), node)
 
 Outside simulation these calls return at once.  A violation becomes an event of the history, which the
-checker ``invariants`` reports.  It shows a mistake in the protocol at once, even if no client has
-noticed anything.
+checker ``node-invariants`` reports.  It shows a mistake in the protocol at once, even if no client
+has noticed anything.
 """
 
 from __future__ import annotations
