@@ -7,7 +7,7 @@ The first runs the command that ``list bugs`` prints, under the seeds 1 to 20, t
 what anybody would: the workload under ``--nemesis all``, seeds 1 to 5.
 
 Prints a line for each bug: its share, the kinds reported, and the longest run in seconds of wall
-time.  The shares of the first form belong into ``systems/minitikv/bugs.py``.
+time.  The shares of the first form belong into each bug's file in ``cluster/bugs``.
 """
 
 from __future__ import annotations

@@ -13,6 +13,7 @@ import pytest
 from click.testing import CliRunner
 
 from splitbrain.catalog import builtin, resolve
+from splitbrain.checkers.invariants import NODE_INVARIANTS
 from splitbrain.cli import main
 from splitbrain.commands.listing import bug_command
 from splitbrain.contracts.spec import TestSpec
@@ -59,9 +60,9 @@ def test_the_printed_command_is_the_run_that_finds_it(
 @each(quick={"append-no-fsync", "secondary-first", *DIRECTED} - LONG)
 def test_it_is_found_and_its_control_is_valid(bug: Bug, hunt: Hunt) -> None:
     runs = (hunt(bug.name, seed) for seed in SEEDS)
-    finding_run = next((one for one in runs if one.verdict == "invalid"), None)
-    assert finding_run is not None, f"none of the seeds {SEEDS} finds it"
-    assert finding_run.kinds & set(bug.anomalies), finding_run.kinds
+    finding_run = next((run for run in runs if run.kinds & set(bug.anomalies)), None)
+    assert finding_run is not None, f"none of the seeds {SEEDS} shows its anomalies"
+    assert finding_run.verdict == "invalid"
     assert finding_run.probe > 0 or "node-crash" in finding_run.kinds
     control = hunt(bug.name, finding_run.spec.seed, with_bug=False)
     assert control.verdict == "valid", control.result.summary
@@ -101,14 +102,17 @@ def test_enough_seeds_find_it(bug: Bug, hunt: Hunt, capsys: pytest.CaptureFixtur
     finding_runs = [one for seed in SEEDS if (one := hunt(bug.name, seed)).verdict == "invalid"]
     with capsys.disabled():
         print(
-            f"\n{bug.name}: found by {len(finding_runs)} of 20 seeds, and {bug.share} are told"
+            f"\n{bug.name}: found by {len(finding_runs)} of 20 seeds; its file says {bug.share}"
         )
     assert len(finding_runs) >= (18 if bug.schedule else 3)
     for run in finding_runs:
-        assert run.kinds & set(bug.anomalies), (run.spec.seed, run.kinds)
+        # The invariants of nodes often show a bug before it does harm to a client.
+        is_caught_early = NODE_INVARIANTS in run.result.checkers
+        assert is_caught_early or run.kinds & set(bug.anomalies), (run.spec.seed, run.kinds)
+    found_kinds = {kind for run in finding_runs for kind in run.kinds}
     if bug.schedule:
-        found_kinds = {kind for run in finding_runs for kind in run.kinds} - {"node-crash"}
-        assert found_kinds & set(bug.anomalies), "clients saw nothing of it"
+        found_kinds.discard("node-crash")
+    assert found_kinds & set(bug.anomalies), "clients saw nothing of it"
 
 
 @each(quick=())

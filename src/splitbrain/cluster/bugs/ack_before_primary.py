@@ -29,7 +29,7 @@ class AckBeforePrimary(CountedBug, Committer):
         harmless=("clock",),
         options={"lock-ttl-ms": 100},
         spec={"time_limit_s": 30.0},
-        share=13,
+        share=10,
     )
 
     async def _second_phase(self, budget: RetryBudget) -> None:

@@ -22,7 +22,7 @@ class AppendNoFsync(RaftBug):
     finding = Finding(
         nemesis=("power",),
         harmless=("kill",),
-        share=19,
+        share=20,
     )
 
     def _send_append_ack(self, to: str, index: int) -> None:

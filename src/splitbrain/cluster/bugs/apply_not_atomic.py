@@ -39,7 +39,7 @@ class ApplyNotAtomic(PeerBug):
             "snapshot-tail": 0,
             "sim-fsync-ms": 60,
         },
-        share=10,
+        share=15,
     )
 
     def _store_snapshot(self, snapshot: Snapshot, done: Done) -> None:

@@ -28,7 +28,7 @@ class CommitTimeoutIsFail(CountedBug, Committer):
         needs_fault=True,
         options={"sim-fsync-ms": 30, "answered-share": 0.5},
         spec={"time_limit_s": 30.0},
-        share=15,
+        share=10,
     )
 
     def _raise_undetermined(self, code: str) -> NoReturn:

@@ -22,7 +22,7 @@ class CommitWithoutLock(MvccBug):
         workload="bank",
         options={"commit-path": "2pc", "lock-ttl-ms": 20, "sim-delay-ms": 4},
         spec={"time_limit_s": 5.0},
-        share=14,
+        share=20,
     )
 
     def _owns(self, lock: Lock, start_ts: int) -> bool:

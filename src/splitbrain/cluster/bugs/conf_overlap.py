@@ -65,7 +65,7 @@ class ConfOverlap(RaftBug):
             "op-timeout": 3,
         },
         spec={"concurrency": 30, "rate_hz": 100.0, "time_limit_s": 30.0},
-        share=19,
+        share=20,
     )
 
     def _conf_overlaps(self) -> bool:

@@ -38,7 +38,7 @@ class DroppedProposalSaysNo(PeerBug):
             "time_limit_s": 40.0,
             "nemesis_interval_s": 1.0,
         },
-        share=10,
+        share=12,
     )
 
     def _on_step_down(self) -> None:

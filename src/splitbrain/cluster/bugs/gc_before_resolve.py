@@ -39,7 +39,7 @@ class GcBeforeResolve(CountedBug, GarbageDriver):
         needs_fault=True,
         options={"keys": 2, "key-life": 4, "commit-path": "2pc", "read-share": 0.1},
         spec={"time_limit_s": 22.0},
-        share=18,
+        share=20,
     )
 
     async def _resolve_region(self, start: bytes, safe_point: int) -> tuple[bytes, int, int]:

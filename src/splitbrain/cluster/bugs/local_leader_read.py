@@ -22,7 +22,7 @@ class LocalLeaderRead(RaftBug):
         nemesis=("partition",),
         harmless=("clock",),
         options={"op-timeout": 0.5, "read-share": 0.7},
-        share=17,
+        share=20,
     )
 
     def _own_term_committed(self) -> bool:

@@ -26,7 +26,7 @@ class NoConflictTruncate(RaftBug):
         harmless=("clock",),
         needs_fault=True,
         spec={"rate_hz": 200.0, "nemesis_interval_s": 2.5},
-        share=19,
+        share=20,
     )
 
     def _merge_entries(self, prev_index: int, entries: tuple[Entry, ...]) -> None:

@@ -34,7 +34,7 @@ class NoEpochCheckAtApply(PeerBug):
             "time_limit_s": 10.0,
             "nemesis_interval_s": 1.0,
         },
-        share=19,
+        share=18,
     )
 
     def _is_stale(self, version: int, region: Region) -> bool:

@@ -27,7 +27,7 @@ class NoRollbackMark(MvccBug):
             "answered-share": 0.4,
         },
         spec={"time_limit_s": 10.0},
-        share=19,
+        share=20,
     )
 
     def _mark_primary_rolled_back(

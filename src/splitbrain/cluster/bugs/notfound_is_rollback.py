@@ -24,7 +24,7 @@ class NotFoundIsRollback(CountedBug, Resolver):
         workload="bank",
         options={"split-keys": 4, "sim-jitter-ms": 20, "answered-share": 0.5},
         spec={"time_limit_s": 10.0},
-        share=17,
+        share=20,
     )
 
     def _missing_primary_status(

@@ -22,7 +22,7 @@ class QuorumOffByOne(RaftBug):
     finding = Finding(
         nemesis=("partition", "kill"),
         harmless=("clock",),
-        share=16,
+        share=20,
     )
 
     purposes: ClassVar[frozenset[str]] = frozenset({"commit", "contact"})

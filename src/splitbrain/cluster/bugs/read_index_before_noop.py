@@ -20,7 +20,7 @@ class ReadIndexBeforeNoop(RaftBug):
         nemesis=("kill",),
         harmless=("clock",),
         options={"op-timeout": 0.5, "slow-commit-ms": 1000, "sim-fsync-ms": 60},
-        share=17,
+        share=18,
     )
 
     def _own_term_committed(self) -> bool:

@@ -21,7 +21,7 @@ class ReadIndexNoQuorum(RaftBug):
         nemesis=("partition",),
         harmless=("kill",),
         options={"op-timeout": 0.5, "read-share": 0.7},
-        share=17,
+        share=20,
     )
 
     def _await_round(self, index: int, context: bytes) -> None:

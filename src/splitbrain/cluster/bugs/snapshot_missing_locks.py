@@ -35,7 +35,7 @@ class SnapshotMissingLocks(PeerBug):
             "sim-fsync-ms": 20,
         },
         spec={"nemesis_interval_s": 3.0, "time_limit_s": 30.0},
-        share=18,
+        share=20,
     )
 
     def _take_snapshot(self) -> Snapshot:

@@ -28,7 +28,7 @@ class StaleSnapshot(RaftBug):
         needs_fault=True,
         options={"snapshot-every": 2, "snapshot-tail": 0},
         spec={"time_limit_s": 40.0},
-        share=20,
+        share=17,
     )
 
     def _on_snapshot(self, message: Message) -> None:

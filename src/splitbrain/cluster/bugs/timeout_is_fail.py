@@ -28,7 +28,7 @@ class TimeoutIsFail(CountedBug, RawClient):
         nemesis=("partition", "pause"),
         harmless=("clock",),
         needs_fault=True,
-        share=18,
+        share=19,
     )
 
     def _raise_undetermined(self, outcome: Outcome) -> NoReturn:

@@ -32,7 +32,7 @@ class TwoLeaders(CountedBug, Oracle):
             "time_limit_s": 30.0,
             "nemesis_interval_s": 2.0,
         },
-        share=18,
+        share=20,
     )
 
     def _confirm_leadership(self, context: bytes) -> None:

@@ -33,7 +33,7 @@ class WindowNotSaved(CountedBug, Oracle):
         harmless=("kill",),
         options={"answered-share": 0.2, "targets": "pd-leader"},
         spec={"time_limit_s": 30.0, "nemesis_interval_s": 2.0, "rate_hz": 40.0},
-        share=13,
+        share=20,
     )
 
     def _save_window(self, until_ms: int) -> None:

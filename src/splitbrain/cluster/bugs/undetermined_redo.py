@@ -27,7 +27,7 @@ class UndeterminedRedo(CountedBug, TxnClient):
         needs_fault=True,
         options={"sim-fsync-ms": 30, "answered-share": 0.5},
         spec={"time_limit_s": 30.0},
-        share=14,
+        share=8,
     )
 
     def _may_retry(self, error: Exception, options: TxnOptions) -> bool:
