@@ -2,6 +2,7 @@
 
 import json
 import shlex
+from collections import defaultdict
 from pathlib import Path
 
 import msgspec
@@ -10,11 +11,14 @@ from click.testing import CliRunner
 
 from splitbrain import catalog as catalogs
 from splitbrain.cli import main
+from splitbrain.commands.hunt import worlds
 from splitbrain.commands.hunt.worlds import draw_world
 from splitbrain.commands.specify import rerun_command
+from splitbrain.contracts import choices
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import UnknownName
 from splitbrain.nemesis import described
+from splitbrain.systems.minitikv.focuses import FOCUSES
 
 CATALOG = catalogs.builtin()
 
@@ -48,6 +52,31 @@ def test_a_near_world_keeps_most_settings():
             sum(origin_settings.get(name) != value for name, value in settings.items())
         )
     assert 1 <= sorted(changes)[10] <= len(origin.options) / 3
+
+
+def test_a_near_world_inherits_everything_that_is_not_drawn_again(monkeypatch):
+    origins = [draw_world(seed, CATALOG) for seed in range(150)]
+    monkeypatch.setattr(choices, "_REDRAWN", 0.0)
+    for origin in origins:
+        near = draw_world(origin.seed + 1000, CATALOG, near=origin)
+        assert msgspec.structs.replace(near, seed=origin.seed) == origin
+
+
+@pytest.mark.parametrize("name", FOCUSES)
+def test_a_focus_names_only_values_that_worlds_draw(name, monkeypatch):
+    offered_values = defaultdict(set)
+    in_focus = choices.Choices._in_focus
+
+    def record(self, setting, values):
+        offered_values[setting].update(values)
+        return in_focus(self, setting, values)
+
+    monkeypatch.setattr(choices.Choices, "_in_focus", record)
+    monkeypatch.setattr(worlds, "_draw_focus", lambda *_: FOCUSES[name])
+    workloads = [draw_world(seed, CATALOG).workload for seed in range(40)]
+    for setting, values in FOCUSES[name].items():
+        assert set(values) <= offered_values[setting], setting
+    assert sum(workload in FOCUSES[name]["workload"] for workload in workloads) > 32
 
 
 def test_faults_wait_for_what_other_faults_bring_about():

@@ -70,7 +70,6 @@ from splitbrain.errors import Definite, Undetermined
 
 _ASYNC_KEYS_MAX = 256
 _ASYNC_KEY_BYTES_MAX = 4096
-_AHEAD_MS_MAX = 2000
 _COMMIT_KEYS_MAX = 256
 
 
@@ -317,7 +316,7 @@ class Committer:
         pessimistic = txn.options.pessimistic
         for_update_ts = max(txn.for_update_ts.values(), default=txn.start_ts)
         min_commit_ts = max(self._floor_ts, for_update_ts if pessimistic else txn.start_ts) + 1
-        max_commit_ts = self._floor_ts + (_AHEAD_MS_MAX << LOGICAL_BITS)
+        max_commit_ts = self._floor_ts + (self.regions.options.safe_window_ms << LOGICAL_BITS)
         async_commit = txn.path == "async"
         # If the region was split meanwhile, one request cannot commit all keys.
         one_phase = txn.path == "one-phase" and len(keys) == len(self.keys)

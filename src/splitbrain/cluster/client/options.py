@@ -35,6 +35,8 @@ CommitPath = Literal["plain", "by-region", "parallel", "async", "one-phase", "gr
 
 TxnIsolation = Literal["snapshot", "read-committed", "serializable"]
 
+SAFE_WINDOW_MS = 2000
+
 
 class ClientOptions(msgspec.Struct, frozen=True, kw_only=True):
     """Options of a client.
@@ -55,6 +57,8 @@ class ClientOptions(msgspec.Struct, frozen=True, kw_only=True):
         region_idle_s: after this time without use a cached region is looked up again.
         group_members_max: maximum size of a group commit.
         group_wait_s: maximum time that a transaction waits for the next group.
+        safe_window_ms: how far ahead of the oracle a store may choose the timestamp of an async or
+            one-phase commit; beyond that the commit falls back to two phases.
     """
 
     op_timeout_s: float = 2.0
@@ -72,6 +76,7 @@ class ClientOptions(msgspec.Struct, frozen=True, kw_only=True):
     region_idle_s: float = 600.0
     group_members_max: int = 100
     group_wait_s: float = 0.1
+    safe_window_ms: int = SAFE_WINDOW_MS
 
 
 _TXN_CHOICES = {

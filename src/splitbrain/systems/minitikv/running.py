@@ -17,7 +17,7 @@ from splitbrain.cluster.client.commit import Committer
 from splitbrain.cluster.client.failpoints import ClientFailpoints
 from splitbrain.cluster.client.gc import GarbageDriver, Holder
 from splitbrain.cluster.client.group_commit import Coordinator
-from splitbrain.cluster.client.options import ClientOptions
+from splitbrain.cluster.client.options import SAFE_WINDOW_MS, ClientOptions
 from splitbrain.cluster.client.raw import RawClient, RawOptions
 from splitbrain.cluster.client.resolver import Resolver
 from splitbrain.cluster.client.snapshot import Snapshot
@@ -331,7 +331,11 @@ class RunningMinitikv:
             self._config.pd,
             stream or self._random.stream("client", len(self._sessions)),
             options=ClientOptions(
-                op_timeout_s=op_timeout_s, home=home, labels=labels, **resilience_of(self._spec)
+                op_timeout_s=op_timeout_s,
+                home=home,
+                labels=labels,
+                safe_window_ms=int(self._spec.options.get("safe-window-ms", SAFE_WINDOW_MS)),
+                **resilience_of(self._spec),
             ),
             committer=with_bugs(Committer, bugs),
             resolver=with_bugs(Resolver, bugs),

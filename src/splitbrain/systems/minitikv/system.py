@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from splitbrain.cluster.client.options import SAFE_WINDOW_MS
 from splitbrain.cluster.config import KNOBS, StoreConfig
 from splitbrain.cluster.pd.config import PD_KNOBS, PdConfig
 from splitbrain.cluster.places import PLACES
@@ -23,6 +24,7 @@ from splitbrain.env.random import Random
 from splitbrain.errors import RequestError
 from splitbrain.systems.minitikv import resilience
 from splitbrain.systems.minitikv.client_steps import CLIENT_ACTIONS
+from splitbrain.systems.minitikv.focuses import FOCUSES
 from splitbrain.systems.minitikv.knobs import drawn_knobs, drawn_options, world_options
 from splitbrain.systems.minitikv.node_roles import (
     MEMBERS,
@@ -56,6 +58,15 @@ OPTIONS = {
     ),
     "txn-limit-s": "how long a transaction may last; with gc-life-s, less than that",
     "lock-ttl-ms": "time to live of a lock whose client is silent, in milliseconds",
+    "safe-window-ms": Option(
+        words=(
+            "how far ahead a store may choose the timestamp of an async or one-phase commit; "
+            "beyond that the commit takes two phases"
+        ),
+        default=SAFE_WINDOW_MS,
+        between=(0, 3_600_000),
+        whole=True,
+    ),
     "route": Option(
         words="which store a raw client asks first: bound, always (its own), leader-cache",
         one_of=("bound", "always", "leader-cache"),
@@ -145,6 +156,7 @@ class Minitikv(System):
         }
     )
     places = PLACES
+    focuses = FOCUSES
     fault_model: Mapping[Fault, Limit] = {
         **{fault: Limit() for fault in _TOLERATED_FAULTS},
         Fault.CLOCK_DRIFT: Limit(size=DRIFT_MAX),
