@@ -154,6 +154,14 @@ def test_a_chosen_commit_timestamp_is_above_all_reads_of_the_region_and_stays(br
     assert list(broken) == ["unsafe-commit-timestamp", "changed-commit-timestamp"]
 
 
+@pytest.mark.parametrize("kind", [LockKind.PUT, LockKind.PESSIMISTIC])
+def test_readers_may_push_an_async_commit_only_after_it_has_fallen_back(broken, kind):
+    database = Database()
+    database.apply([lock(A, 5, min_commit_ts=21, use_async_commit=True), lock(B, 5, kind)])
+    database.apply([lock(A, 5, min_commit_ts=30, use_async_commit=True)])
+    assert list(broken) == ([] if kind is LockKind.PUT else ["changed-commit-timestamp"])
+
+
 def test_the_safe_point_waits_for_locks_of_committed_transactions(broken):
     database = Database()
     database.apply([lock(B, 1), lock(A, 5), record(A, 1, 10)])

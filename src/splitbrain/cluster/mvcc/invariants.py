@@ -135,6 +135,7 @@ class Database:
         "safe_ts",
         "scanned_ranges",
         "secondaries",
+        "two_phase",
         "values",
         "versions",
     )
@@ -157,6 +158,8 @@ class Database:
         """By start timestamp of an async commit: the keys that were prewritten."""
         self.secondaries: dict[int, frozenset[bytes]] = {}
         """By start timestamp of an async commit: the secondaries that its primary names."""
+        self.two_phase: set[int] = set()
+        """The start timestamps of transactions with a key that was prewritten for two phases."""
         self.expelled: set[tuple[int, bytes]] = set()
         """(start timestamp, key) of writes that were removed from a group before its commit."""
         self.values: set[bytes] = set()
@@ -247,13 +250,17 @@ class Database:
         same_txn = old_lock is None or old_lock.start_ts == lock.start_ts
         STOLEN_LOCK.unless(same_txn, (lock.start_ts,))
         if old_lock is not None and old_lock.use_async_commit and lock.use_async_commit:
+            # Once any key has fallen back to two phases, readers may push the primary's timestamp.
+            is_unchanged = old_lock.min_commit_ts == lock.min_commit_ts
             CHANGED_COMMIT_TIMESTAMP.unless(
-                old_lock.min_commit_ts == lock.min_commit_ts, (lock.start_ts,)
+                is_unchanged or lock.start_ts in self.two_phase, (lock.start_ts,)
             )
         self.locks[key] = lock
         if lock.kind is LockKind.PESSIMISTIC:
             self.for_update_ts[lock.start_ts, key] = lock.for_update_ts
-        if lock.use_async_commit:
+        elif not lock.use_async_commit:
+            self.two_phase.add(lock.start_ts)
+        else:
             self.prewritten.setdefault(lock.start_ts, set()).add(key)
             if encode_key(lock.primary) == key:
                 self.secondaries[lock.start_ts] = frozenset(map(encode_key, lock.secondaries))
