@@ -86,7 +86,7 @@ class Watcher:
         self.complaints: list[str] = []
 
     def progress(self, figures: Any) -> None:
-        pass
+        self.figures = figures
 
     def finding(self, finding: Finding) -> None:
         self.findings.append(finding)
@@ -150,7 +150,7 @@ def test_the_next_hunt_tries_first_what_the_last_one_found(tmp_path: Path) -> No
         assert workers.tasks[0].spec == SMALL.spec
         (finding,) = watcher.findings
         assert (finding.directory, finding.gone == "") == ("of 77", still_fails)
-        assert hunt_result.exit_code == still_fails
+        assert hunt_result.exit_code == watcher.figures.findings == still_fails
     knowledge = Records(tmp_path).read()
     assert (knowledge.runs, knowledge.places["leader-changed"].runs) == (9, 9)
     assert knowledge.places.keys() == {"leader-changed"}

@@ -381,7 +381,7 @@ class Hunt:
             runs=self._own_knowledge.runs,
             simulated_s=self._own_knowledge.simulated_s,
             places=len(self._knowledge.places),
-            findings=len(self._own_knowledge.findings),
+            findings=sum(not finding.gone for finding in self._own_knowledge.findings.values()),
             followed=len(self._followups),
         )
 
