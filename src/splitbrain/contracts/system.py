@@ -8,7 +8,7 @@ from typing import Any, Protocol
 
 import msgspec
 
-from splitbrain.contracts.choices import Choices, Focus
+from splitbrain.contracts.choices import Choices
 from splitbrain.contracts.fault import Fault, Limit
 from splitbrain.contracts.spec import Scalar, ScheduledFault, TestSpec
 from splitbrain.contracts.testbed import Testbed
@@ -121,8 +121,6 @@ class System:
         bugs: seeded bugs by name.
         admin_actions: what ``RunningSystem.admin`` understands.
         places: the rare states that its nodes and clients report in simulation, by name.
-        focuses: settings that its rarest states need together; a hunt draws some of its worlds with
-            one of them.  Names are those of ``world_options`` and of ``commands.hunt.worlds``.
         draws: the options that ``--nemesis all`` draws from the seed of a test; None: there are none,
             and ``all`` adds no waves of faults either.
     """
@@ -145,7 +143,6 @@ class System:
     bugs: Mapping[str, Bug] = {}
     admin_actions: frozenset[str] = frozenset()
     places: Mapping[str, Place] = {}
-    focuses: Mapping[str, Focus] = {}
     draws: Callable[[TestSpec], Mapping[str, Scalar]] | None = None
 
     def start(

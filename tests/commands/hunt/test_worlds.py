@@ -2,7 +2,6 @@
 
 import json
 import shlex
-from collections import defaultdict
 from pathlib import Path
 
 import msgspec
@@ -11,14 +10,12 @@ from click.testing import CliRunner
 
 from splitbrain import catalog as catalogs
 from splitbrain.cli import main
-from splitbrain.commands.hunt import worlds
 from splitbrain.commands.hunt.worlds import draw_world
+from splitbrain.commands.memory_run import run_in_memory
 from splitbrain.commands.specify import rerun_command
-from splitbrain.contracts import choices
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import UnknownName
 from splitbrain.nemesis import described
-from splitbrain.systems.minitikv.focuses import FOCUSES
 
 CATALOG = catalogs.builtin()
 
@@ -54,31 +51,6 @@ def test_a_near_world_keeps_most_settings():
     assert 1 <= sorted(changes)[10] <= len(origin.options) / 3
 
 
-def test_a_near_world_inherits_everything_that_is_not_drawn_again(monkeypatch):
-    origins = [draw_world(seed, CATALOG) for seed in range(150)]
-    monkeypatch.setattr(choices, "_REDRAWN", 0.0)
-    for origin in origins:
-        near = draw_world(origin.seed + 1000, CATALOG, near=origin)
-        assert msgspec.structs.replace(near, seed=origin.seed) == origin
-
-
-@pytest.mark.parametrize("name", FOCUSES)
-def test_a_focus_names_only_values_that_worlds_draw(name, monkeypatch):
-    offered_values = defaultdict(set)
-    in_focus = choices.Choices._in_focus
-
-    def record(self, setting, values):
-        offered_values[setting].update(values)
-        return in_focus(self, setting, values)
-
-    monkeypatch.setattr(choices.Choices, "_in_focus", record)
-    monkeypatch.setattr(worlds, "_draw_focus", lambda *_: FOCUSES[name])
-    workloads = [draw_world(seed, CATALOG).workload for seed in range(40)]
-    for setting, values in FOCUSES[name].items():
-        assert set(values) <= offered_values[setting], setting
-    assert sum(workload in FOCUSES[name]["workload"] for workload in workloads) > 32
-
-
 def test_faults_wait_for_what_other_faults_bring_about():
     world_count = 0
     for seed in range(300):
@@ -93,6 +65,17 @@ def test_faults_wait_for_what_other_faults_bring_about():
             }
             assert set(str(world.options["at"]).split(",")) <= caused_moments
     assert world_count > 30
+
+
+@pytest.mark.parametrize("window_ms", [0, 2000])
+def test_async_commits_fall_back_beyond_their_safe_window(window_ms):
+    options = {"commit-path": "async", "safe-window-ms": window_ms}
+    spec = TestSpec(
+        workload="bank", substrate="sim", nodes=("n1",), time_limit_s=1.0, options=options
+    )
+    run = run_in_memory(spec, CATALOG)
+    assert run.result.verdict == "valid"
+    assert ("client-path-fell-back" in run.places) == (window_ms == 0)
 
 
 def test_workloads_are_chosen_by_name():

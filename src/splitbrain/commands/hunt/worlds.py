@@ -6,7 +6,6 @@ repeats it.  It stays inside the fault model of the system.
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 
 import msgspec
@@ -14,7 +13,7 @@ import msgspec
 from splitbrain.catalog import Catalog, further_nodes, make_system, make_workload
 from splitbrain.commands.draws import possible_faults
 from splitbrain.commands.specify import with_checks
-from splitbrain.contracts.choices import Choices, Focus
+from splitbrain.contracts.choices import Choices
 from splitbrain.contracts.option import words_of
 from splitbrain.contracts.spec import Scalar, TestSpec
 from splitbrain.contracts.system import System
@@ -46,8 +45,6 @@ _WORKLOADS: Mapping[str, int] = {
 
 Not ``queue``: emptying it at the end may take as long as twenty other runs.
 """
-_FOCUSED = 0.4
-"""The share of fresh worlds that have one of the system's focuses."""
 _NODES = (3, 3, 3, 3, 4, 4, 4, 4, 5, 5, 5, 1, 2, 6, 7)
 _CONCURRENCY = (2, 5, 10, 10, 20)
 _LOCK_CONCURRENCY_MAX = 5
@@ -141,17 +138,13 @@ def draw_world(
     Raises:
         UnknownName: no such workload or system.
     """
+    inherited = None if near is None else _settings(near, catalog)
+    choices = Choices(Random(seed).child("world"), inherited)
     for name in workloads:
         if name not in catalog.workloads:
             raise UnknownName("workload", name, catalog.workloads)
     spec = TestSpec(workload="", system=system, substrate="sim", seed=seed)
     target = make_system(spec, catalog)
-    random = Random(seed).child("world")
-    choices = (
-        Choices(random, focus=_draw_focus(target, random))
-        if near is None
-        else Choices(random, _settings(near, catalog))
-    )
     candidates = workloads or tuple(_suitable(target, spec, catalog))
     if not candidates:
         raise RequestError(f"no workload of a hunt suits {system}; name one")
@@ -242,12 +235,6 @@ def draw_world(
     )
 
 
-def _draw_focus(target: System, random: Random) -> Focus:
-    if not target.focuses or random.fraction("focused") >= _FOCUSED:
-        return {}
-    return target.focuses[random.stream("focus").choice(tuple(target.focuses))]
-
-
 def _can_recover(options: Mapping[str, Scalar]) -> bool:
     """False if it merges regions as large as those that it splits: a slow node may never catch up."""
     split_keys = options.get("split-keys")
@@ -304,11 +291,10 @@ def _with_caused_moments(
     ]
     if not caused_moments:
         return {name: value for name, value in options.items() if name != "at"}
-    preferred_moments = [name for fault in descriptions for name in fault.preferred_moments]
-    other_moments = [
-        name for name in dict.fromkeys(caused_moments) if name not in preferred_moments
-    ]
-    chosen_moments = choices.sample("caused moments", other_moments, 1, max(_HALFWAY_COUNTS))
+    chosen_moments = choices.sample(
+        "brought", tuple(dict.fromkeys(caused_moments)), 1, max(_HALFWAY_COUNTS)
+    )
+    preferred_moments = (name for fault in descriptions for name in fault.preferred_moments)
     return {**options, "at": ",".join(dict.fromkeys((*chosen_moments, *preferred_moments)))}
 
 
@@ -344,23 +330,21 @@ def _suitable(system: System, spec: TestSpec, catalog: Catalog) -> Iterator[str]
 
 
 def _settings(spec: TestSpec, catalog: Catalog) -> Mapping[str, object]:
-    """A world's settings, by the names under which ``draw_world`` draws them."""
+    """A world's settings, by the names under which ``draw_world`` draws them.
+
+    A near world draws most of its faults, its timeouts and its slow stores anew.  Keeping them, too,
+    reaches the same rare place more often, but makes the worlds of a short hunt too much alike.
+    """
     system = make_system(spec, catalog)
     election_s = system.election_timeout_s(spec)
-    fault_counts = Counter(map(_class_of, spec.nemesis))
-    awaited_moments = words_of(spec.options.get("at", ""))
     return {
         **spec.options,
         "workload": spec.workload,
         "nodes": len(spec.nodes) - len(further_nodes(spec, system)),
         "concurrency": spec.concurrency,
-        "rate": min((rate for rate in _RATES_HZ if rate >= spec.rate_hz), default=None),
-        "stale": int(spec.options.get("read-from") == "stale"),
+        "rate": spec.rate_hz,
         **dict.fromkeys(_FAULTS, spec.nemesis),
-        **{f"count of {name}": fault_counts[name] for name in _FAULTS},
-        "halfway": max(_HALFWAY_COUNTS) if awaited_moments else 0,
-        "at": awaited_moments,
-        "caused moments": awaited_moments,
+        "at": words_of(spec.options.get("at", "")),
         "time-limit": round(spec.time_limit_s / election_s, 2),
         "interval": round((spec.nemesis_interval_s or 0.0) / election_s, 2),
     }

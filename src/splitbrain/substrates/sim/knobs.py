@@ -122,7 +122,7 @@ def drawn_world(nodes: Sequence[str], choices: Choices) -> Mapping[str, Scalar]:
     }
     clock_options = tuple(f"{node}={ms}" for node in nodes for ms in _AHEAD_MS)
     clock_option = choices.choice(
-        "clocks-ahead", (*(None for _ in clock_options), *clock_options)
+        "clocks-ahead", (*("" for _ in clock_options), *clock_options)
     )
     return {**options, "clocks-ahead": clock_option} if clock_option else options
 

@@ -162,7 +162,7 @@ _WORLD_TXN: Mapping[str, tuple[Scalar | None, ...]] = {
     "isolation": ("snapshot", "snapshot", "serializable"),
     "commit-path": ("mixed", "mixed", "mixed", "2pc", "parallel", "async", "1pc", "group"),
     "lock-ttl-ms": (20, 50, 200, 1000, 3000),
-    "safe-window-ms": (None, None, 0, 20),
+    "safe-window-ms": (None, None, None, 20),
     "gc-life-s": (None, None, 3.0),
     "safe-ts-s": (0.1, 0.5),
     "conflict-retries": (0, 0, 3),
@@ -182,19 +182,14 @@ def world_options(
     config = StoreConfig(
         node=stores[0], nodes=tuple(stores), scale=float(options["scale"] or scale)
     )
-    timeouts_s = [
-        round(timeout_t * config.election_timeout_s, 3)
-        for timeout_t in _WORLD_OP_TIMEOUT_T[spec.vocabulary]
-    ]
-    options["op-timeout"] = choices.choice("op-timeout", timeouts_s)
+    timeout_t = choices.choice("patience", _WORLD_OP_TIMEOUT_T[spec.vocabulary])
+    options["op-timeout"] = round(timeout_t * config.election_timeout_s, 3)
     if transactional or options["pd"]:
         options |= {
             name: choices.choice(name, values) for name, values in _WORLD_DRIVEN.items()
         }
-        has_spare = len(stores) >= _SPARE_STORES_MIN and choices.choice(
-            "spares", (None, None, 1)
-        )
-        replicas_max = min(5, len(stores) - bool(has_spare))
+        spares = choices.choice("spares", (0, 0, 1)) if len(stores) >= _SPARE_STORES_MIN else 0
+        replicas_max = min(5, len(stores) - spares)
         default_replicas = min(_REPLICAS, replicas_max)
         replicas = choices.choice(
             "replicas", (default_replicas, default_replicas, *range(1, replicas_max + 1))
@@ -202,26 +197,22 @@ def world_options(
         options["replicas"] = replicas
         if replicas == 1:
             options["check"] = "none"  # there are no replicas to compare
-        if has_spare:
-            options["spares"] = 1
-    elif len(stores) > _REPLICAS:  # ``change-members`` lets the others join
-        founders = ",".join(stores[:_REPLICAS])
-        options["first-stores"] = choices.choice("first-stores", (None, None, founders))
+        if spares:
+            options["spares"] = spares
+    elif len(stores) > _REPLICAS and choices.choice("few-founders", (False, False, True)):
+        options["first-stores"] = ",".join(
+            stores[:_REPLICAS]
+        )  # ``change-members`` lets others join
     # With fixed timeouts the same nodes win elections again and again, with the entries that they had.
-    fixed_timeouts = [
-        ",".join(
-            f"{store}={1 + rank / 2:g}"
-            for rank, store in enumerate((*stores[quickest:], *stores[:quickest]))
+    quickest = choices.choice("quickest-store", (None, None, None, *range(len(stores))))
+    if quickest is not None:
+        stores_by_rank = (*stores[quickest:], *stores[:quickest])
+        options["election-timeouts"] = ",".join(
+            f"{store}={1 + rank / 2:g}" for rank, store in enumerate(stores_by_rank)
         )
-        for quickest in range(len(stores))
-    ]
-    options["election-timeouts"] = choices.choice(
-        "election-timeouts", (None, None, None, *fixed_timeouts)
-    )
-    if len(stores) >= _REPLICAS:  # with fewer stores every majority would include a slow one
-        for option, delays_ms in _SLOW_STORES.items():
-            delays = [f"{store}={ms}" for store in stores for ms in delays_ms]
-            options[option] = choices.choice(option, [*delays, *[None] * 2 * len(delays)])
-            if options[option]:
-                break  # with a slow applier and a slow disk, few operations would finish
+    # At most one of a slow applier and a slow disk: with both, few operations would finish.
+    option = choices.choice("slow-store", ("", *_SLOW_STORES))
+    if option and len(stores) >= _REPLICAS:  # with fewer stores every majority would include it
+        store_delays = tuple(f"{store}={ms}" for store in stores for ms in _SLOW_STORES[option])
+        options[option] = choices.choice(option, store_delays)
     return {name: value for name, value in options.items() if value is not None}

@@ -24,7 +24,6 @@ from splitbrain.env.random import Random
 from splitbrain.errors import RequestError
 from splitbrain.systems.minitikv import resilience
 from splitbrain.systems.minitikv.client_steps import CLIENT_ACTIONS
-from splitbrain.systems.minitikv.focuses import FOCUSES
 from splitbrain.systems.minitikv.knobs import drawn_knobs, drawn_options, world_options
 from splitbrain.systems.minitikv.node_roles import (
     MEMBERS,
@@ -156,7 +155,6 @@ class Minitikv(System):
         }
     )
     places = PLACES
-    focuses = FOCUSES
     fault_model: Mapping[Fault, Limit] = {
         **{fault: Limit() for fault in _TOLERATED_FAULTS},
         Fault.CLOCK_DRIFT: Limit(size=DRIFT_MAX),
