@@ -332,8 +332,8 @@ def _suitable(system: System, spec: TestSpec, catalog: Catalog) -> Iterator[str]
 def _settings(spec: TestSpec, catalog: Catalog) -> Mapping[str, object]:
     """A world's settings, by the names under which ``draw_world`` draws them.
 
-    A near world draws most of its faults, its timeouts and its slow stores anew.  Keeping them, too,
-    reaches the same rare place more often, but makes the worlds of a short hunt too much alike.
+    A near world draws most of its faults, its timeouts and its slow stores anew.  That keeps the worlds
+    of a short hunt varied; hunts that inherited them, too, found no more bugs.
     """
     system = make_system(spec, catalog)
     election_s = system.election_timeout_s(spec)
