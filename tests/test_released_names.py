@@ -28,6 +28,7 @@ from splitbrain.history.jsonl import decode_history, encode_op
 from splitbrain.history.op import Op
 from splitbrain.history.porcupine import history_of_lines, read_etcd_log, read_kv_text
 from splitbrain.moved_modules import MOVED
+from splitbrain.nemesis import custom
 
 RELEASED = Path(__file__).with_name("released_names.txt")
 """Each line has a module and its names."""
@@ -151,6 +152,14 @@ def test_histories_in_other_forms(tmp_path: Path) -> None:
     for text in ("1 invoke\n\none ok\n", "1 invoke\n\n1 invoke\n"):
         with pytest.raises(MalformedFile, match="x:3: "):
             history_of_lines("x", text, parse)
+
+
+def test_a_module_whose_names_moved_gives_the_objects_of_today() -> None:
+    from splitbrain.nemesis.own import OwnFault, fault
+
+    assert (OwnFault, fault) == (custom.CustomFault, custom.fault)
+    with pytest.raises(ImportError, match="cannot import name 'CustomFault'"):
+        from splitbrain.nemesis.own import CustomFault  # noqa: F401
 
 
 def test_a_module_that_moved_exists_once(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,7 +1,8 @@
 """Modules that were renamed: programs that import them by their old names continue to work.
 
 A renamed module leaves a line in ``MOVED`` and no file.  An import of the old name returns the module
-of the new name itself, so that its classes and its state exist once.
+of the new name itself, so that its classes and its state exist once.  A module whose names went to
+other modules has its entry in ``moved_names``, and is made from that.
 
 This module is loaded only when a module is imported that does not exist.
 """
@@ -9,12 +10,14 @@ This module is loaded only when a module is imported that does not exist.
 from __future__ import annotations
 
 import sys
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from importlib import import_module
 from importlib.abc import Loader
 from importlib.machinery import ModuleSpec
 from types import ModuleType
-from typing import Final
+from typing import Any, Final
+
+from splitbrain.moved_names import MOVED_NAMES
 
 __all__ = ["MOVED", "find_spec"]
 
@@ -120,15 +123,36 @@ class _Forward(Loader):
         sys.modules[spec.name] = import_module(spec.origin)
 
 
+class _Reassemble(Loader):
+    """Makes a module of names that live in other modules now; each is imported when it is used."""
+
+    def __init__(self, homes: Mapping[str, str]) -> None:
+        self._homes = homes
+
+    def create_module(self, spec: ModuleSpec) -> None:
+        """Let Python create the module as usual."""
+
+    def exec_module(self, module: ModuleType) -> None:
+        def look_up(name: str) -> Any:
+            if name not in self._homes:
+                raise AttributeError(f"module {module.__name__!r} has no attribute {name!r}")
+            home, _, new_name = self._homes[name].partition(":")
+            return getattr(import_module(f"splitbrain.{home}"), new_name or name)
+
+        vars(module).update(__all__=list(self._homes), __getattr__=look_up)
+
+
 _FORWARD: Final = _Forward()
 
 
 def find_spec(fullname: str) -> ModuleSpec | None:
-    """The import spec of a renamed module; None if the module was not renamed.
+    """The import spec of a module that has moved; None for any other.
 
     After the first one, old names are looked up before all others.  Otherwise a package imported by its
     old name would load its modules a second time.
     """
+    if homes := MOVED_NAMES.get(fullname.removeprefix("splitbrain.")):
+        return ModuleSpec(fullname, _Reassemble(homes))
     spec = _FORWARD.find_spec(fullname)
     if spec is not None and _FORWARD not in sys.meta_path:
         sys.meta_path.insert(0, _FORWARD)

@@ -398,3 +398,4 @@ def combined_row(rows: list[dict[str, Any]]) -> dict[str, Any]:
 
 # Names of the first release.
 many = combined_row
+tell = print_finished

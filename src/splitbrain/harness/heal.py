@@ -112,3 +112,7 @@ async def _revive(node: Node) -> None:
 async def _with_timeout(step: Awaitable[None]) -> None:
     async with asyncio.timeout(_STEP_TIMEOUT_S):
         await step
+
+
+# Names of the first release.
+make_whole = heal_and_restart

@@ -334,3 +334,4 @@ def short_repr(value: Any, limit: int = 300) -> str:
 # Names of the first release.
 awaited = check_awaitable
 short = short_repr
+told = generator_error

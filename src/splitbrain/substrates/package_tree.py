@@ -47,6 +47,7 @@ NODE = (
     "env/**/*.py",
     "errors.py",
     "moved_modules.py",
+    "moved_names.py",
     "substrates/__init__.py",
     *AGENT,
 )

@@ -105,3 +105,7 @@ def safe_ts(
         if lock.kind is not LockKind.PESSIMISTIC
     ]
     return min([timestamp, *(start_ts - 1 for start_ts in start_timestamps)])
+
+
+# Names of the first release.
+Memory = ConcurrencyManager

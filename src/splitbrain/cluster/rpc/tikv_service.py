@@ -108,3 +108,4 @@ async def _no_ttl(_: Any, __: Any) -> Any:
 
 # Names of the first release.
 Ask = CallNode
+Complain = Warn

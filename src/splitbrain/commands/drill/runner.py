@@ -303,3 +303,4 @@ class _DrillProgress:
 
 # Names of the first release.
 Setting = DrillSettings
+Told = RunReport

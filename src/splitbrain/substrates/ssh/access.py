@@ -387,3 +387,4 @@ async def _clean(label: str, host_use: _HostUse) -> SweepReport:
 
 # Names of the first release.
 Facts = HostFacts
+Swept = SweepReport
