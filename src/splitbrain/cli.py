@@ -382,14 +382,31 @@ def demo(seconds: float, seed: int, on: str, store: Path) -> None:
 
 @main.command(name="list")
 @click.argument("kind")
+@click.option(
+    "--directory",
+    type=click.Path(path_type=Path, file_okay=False),
+    help="For places: tell which the hunts of this directory reached. Default: store/hunt.",
+)
 @JSON
 @LOAD
-def list_(kind: str, as_json: bool, load: tuple[str, ...]) -> None:
-    """List workloads, nemeses, checkers, models, systems, substrates, bugs, options or drills."""
+def list_(kind: str, directory: Path | None, as_json: bool, load: tuple[str, ...]) -> None:
+    """List what there is of a KIND.
+
+    The kinds: workloads, nemeses, checkers, models, systems, substrates, bugs, options, failpoints,
+    places, moments, drills, experiments.
+    """
     from splitbrain import catalog as catalogs
     from splitbrain.commands.listing import BUG_FIELDS, FIELDS, listing
 
-    rows = listing(kind, catalogs.load(load, catalogs.builtin()))
+    catalog = catalogs.load(load, catalogs.builtin())
+    rows = listing(kind, catalog)
+    if kind == "places":
+        from splitbrain.cli_hunt import print_places
+
+        print_places(rows, directory, catalog, as_json=as_json)
+        return
+    if directory is not None:
+        raise RequestError("--directory is for `list places`; leave it out")
     if as_json:
         fields = BUG_FIELDS if kind == "bugs" else FIELDS
         click.echo(json.dumps({kind: [dict(zip(fields, row, strict=True)) for row in rows]}))

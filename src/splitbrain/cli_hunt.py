@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import secrets
 import sys
 from collections.abc import Callable, Sequence
@@ -16,16 +17,18 @@ import msgspec
 from splitbrain.cli_drill import JOBS
 from splitbrain.contracts.durations import duration_words
 from splitbrain.contracts.settings import SETTINGS
-from splitbrain.errors import RequestError
+from splitbrain.errors import HostError, RequestError
 from splitbrain.live import LiveLine
 from splitbrain.printing import JSON, LOAD, POSITIVE, STORE, leave, setting_option
 from splitbrain.results.text import plural
 
 if TYPE_CHECKING:
+    from splitbrain.catalog import Catalog
     from splitbrain.commands.hunt.execution import Figures, HuntResult, Request
     from splitbrain.commands.hunt.findings import Knowledge
-    from splitbrain.results.hunts import Finding, HuntOutput, Shrunk, Trial
+    from splitbrain.results.hunts import Finding, HuntOutput, PlaceCoverage, Shrunk, Trial
 
+_DEFAULT_DIRECTORY = Path("store", "hunt")
 _EXCLUDED_SETTINGS = ("workload", "seed", "faults", "skip_unsupported", "operations", "load")
 """Settings that a hunt draws itself, or that are options of many commands."""
 _TEST_SETTINGS = tuple(
@@ -104,8 +107,10 @@ def hunt(
     from splitbrain.commands.drill.in_process import Stop, run_here
     from splitbrain.commands.drill.jobs import jobs_here
     from splitbrain.commands.drill.matrix import Catalogs
+    from splitbrain.commands.hunt.campaign import write_page
     from splitbrain.commands.hunt.dask_workers import DaskWorkers
     from splitbrain.commands.hunt.execution import Hunt, Request
+    from splitbrain.commands.hunt.records import Records
     from splitbrain.commands.hunt.target import Target
     from splitbrain.commands.hunt.workers import LocalWorkers, OneByOne, Workers, why_slow
     from splitbrain.commands.judge import worst_exit
@@ -152,7 +157,14 @@ def hunt(
             ),
         ).run()
         scheduler_lost = is_scheduler_lost()
-    screen.end(request, outcome, target.places)
+    records = Records(request.directory)
+    page: Path | None = records.page
+    try:
+        write_page(records, outcome.total, catalogs.of(arguments["load"]), catalogs)
+    except HostError as error:  # the hunt's result stands without its page
+        screen.complain(str(error))
+        page = None
+    screen.end(request, outcome, target.places, page)
     if scheduler_lost:
         screen.complain(f"the hunt ended early: the Dask scheduler {dask} is gone")
     leave(worst_exit([outcome.exit_code, 4 if scheduler_lost else 0]))
@@ -233,6 +245,48 @@ def selftest(
     leave(code)
 
 
+def print_places(
+    rows: Sequence[tuple[str, ...]], directory: Path | None, catalog: Catalog, *, as_json: bool
+) -> None:
+    """``list places``: each with the number of runs that reached it, if there were hunts."""
+    from splitbrain.commands.hunt.campaign import coverage
+    from splitbrain.commands.hunt.records import Records
+
+    records = Records(directory or _DEFAULT_DIRECTORY)
+    if directory is not None and not records.file.exists():
+        raise RequestError(f"--directory {directory}: there is no {records.file.name} in it")
+    knowledge = records.read()
+    places = {place.name: place for place in coverage(knowledge, catalog)}
+    if as_json:
+        entries = [
+            {
+                "name": name,
+                "description": text,
+                "runs": places[name].runs if name in places else None,
+            }
+            for name, text in rows
+        ]
+        never_reached = [name for name, place in places.items() if place.is_missed]
+        click.echo(
+            json.dumps({"places": entries, "never_reached": never_reached if places else None})
+        )
+        return
+    width = max((len(name) for name, _ in rows), default=0)
+    for name, text in rows:
+        visits = f"{_visits_text(places.get(name)):>14}  " if places else ""
+        click.echo(f"{name:{width}}  {visits}{text}")
+    if places:
+        missed = ", ".join(name for name, place in places.items() if place.is_missed)
+        hunts = f"{plural(knowledge.runs, 'run')} of {records.directory}"
+        click.echo(f"\nnever reached in {hunts}: {missed or 'none'}")
+
+
+def _visits_text(place: PlaceCoverage | None) -> str:
+    if place is None or (place.prevented and not place.runs):
+        return ""
+    return plural(place.runs, "run") if place.runs else "never reached"
+
+
 class Screen:
     """Prints the progress and the findings of a hunt."""
 
@@ -254,7 +308,13 @@ class Screen:
         self.live.clear()
         click.echo(text, err=self._json)
 
-    def end(self, request: Request, outcome: HuntResult, places: Sequence[str]) -> None:
+    def end(
+        self,
+        request: Request,
+        outcome: HuntResult,
+        places: Sequence[str],
+        page: Path | None = None,
+    ) -> None:
         """Print the summary of the whole hunt."""
         from splitbrain.commands.hunt.findings import by_cause
 
@@ -268,6 +328,8 @@ class Screen:
             self._print(f"places     {reached} of {len(places)} reached so far")
         if outcome.total.runs > knowledge.runs:
             self._print(f"all hunts  {_effort_text(outcome.total)}")
+        if page is not None:
+            self._print(f"page       {page}")
         self._print(f"directory  {request.directory}, seed {request.seed}")
         if self._json:
             click.echo(msgspec.json.encode(hunt_output(request, outcome, places)))

@@ -107,6 +107,24 @@ def finding_key(cause: Cause, spec: TestSpec) -> str:
     return "/".join(filter(None, parts))
 
 
+class PlaceCoverage(msgspec.Struct, frozen=True, kw_only=True):
+    """A rare state of the system, and how many runs have reached it.
+
+    Attributes:
+        prevented: why no run is expected to; mostly empty.
+    """
+
+    name: str
+    description: str
+    prevented: str
+    runs: int
+
+    @property
+    def is_missed(self) -> bool:
+        """Whether runs could reach it, and none has."""
+        return not (self.runs or self.prevented)
+
+
 class Trial(msgspec.Struct, frozen=True, kw_only=True):
     """How the hunt for a bug stands.
 

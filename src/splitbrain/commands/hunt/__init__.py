@@ -8,6 +8,7 @@
     dask_workers, remote  the workers of a Dask cluster, and the code that runs there
     findings   failed runs, grouped by cause
     records    the hunt's directory, from which the next hunt continues
+    campaign   what all hunts of a directory have found and reached, and its page
     execution  a whole hunt
     selftest   a hunt for each seeded bug
 

@@ -1,6 +1,7 @@
 """The directory of hunts: what they know, in ``hunt.json``, and the runs of their findings.
 
     store/hunt/hunt.json     places, and the worlds that reached them; findings
+    store/hunt/index.html    the same as a page
     store/hunt/runs/         run directories with reports, as in any store
 
 Several hunts may share it.  Each adds what it has learnt to what is there, under a lock, and
@@ -28,6 +29,7 @@ class Records:
     def __init__(self, directory: Path) -> None:
         self.directory = directory
         self.file = directory / "hunt.json"
+        self.page = directory / "index.html"
 
     @property
     def runs(self) -> Path:

@@ -1,0 +1,118 @@
+"""What the page of a directory of hunts and ``list places`` tell about findings and places."""
+
+from __future__ import annotations
+
+import json
+import re
+
+import msgspec
+import pytest
+
+from splitbrain import catalog as catalogs
+from splitbrain.cluster.places import PLACES
+from splitbrain.commands.drill.matrix import Catalogs
+from splitbrain.commands.hunt.campaign import write_page
+from splitbrain.commands.hunt.findings import Knowledge, Tally
+from splitbrain.commands.hunt.records import Records
+from splitbrain.contracts.spec import TestSpec
+from splitbrain.results.hunts import Cause, Finding
+
+WORLD = TestSpec(workload="register", substrate="sim", seed=4711)
+MISSED = ["raft-candidate-again", "pd-change-skipped"]
+PLACE_TALLIES = {
+    **{
+        name: Tally(runs=9)
+        for name, place in PLACES.items()
+        if name not in MISSED and not place.prevented
+    },
+    "raft-voted": Tally(runs=1, worlds=(WORLD,)),
+}
+
+
+def page_of(directory, knowledge):
+    records = Records(directory)
+    write_page(records, records.add(knowledge), catalogs.builtin(), Catalogs())
+    return records.page.read_text()
+
+
+def names_in(page, table):
+    part = page.partition(f'id="{table}"')[2].partition("</table>")[0]
+    return re.findall(r"<td><code>([^<]+)</code>", part)
+
+
+def test_the_list_and_the_page_tell_which_places_were_never_reached(tmp_path, invoke):
+    assert json.loads(invoke("list", "places", "--json").output)["never_reached"] is None
+    assert "never reached" not in invoke("list", "places").output
+
+    page = page_of(tmp_path / "store" / "hunt", Knowledge(runs=9, places=PLACE_TALLIES))
+    assert names_in(page, "never-reached") == MISSED
+    assert names_in(page, "prevented") == [n for n, place in PLACES.items() if place.prevented]
+    assert names_in(page, "reached")[0] == "raft-voted"
+    assert "--seed 4711" in page
+
+    listed = json.loads(invoke("list", "places", "--json").output)
+    assert listed["never_reached"] == MISSED
+    runs = {place["name"]: place["runs"] for place in listed["places"]}
+    assert (runs["raft-voted"], runs["raft-candidate"], runs[MISSED[0]]) == (1, 9, 0)
+    lines = invoke("list", "places", "--directory", "store/hunt").output.splitlines()
+    assert [line.split()[0] for line in lines if " never reached " in line] == MISSED
+    assert lines[-1] == f"never reached in 9 runs of store/hunt: {', '.join(MISSED)}"
+
+
+@pytest.mark.parametrize(
+    ("kind", "content", "message"),
+    [
+        ("places", None, "there is no hunt.json"),
+        ("places", "[]", "not a record of hunts"),
+        ("bugs", None, "is for `list places`"),
+    ],
+)
+def test_a_directory_that_cannot_be_listed_is_refused(kind, content, message, tmp_path, invoke):
+    if content is not None:
+        (tmp_path / "hunt.json").write_text(content)
+    result = invoke("list", kind, "--directory", tmp_path)
+    assert (result.exit_code, message in result.output) == (2, True), result.output
+
+
+def test_findings_link_to_their_reports_after_the_directory_has_moved(tmp_path):
+    run = tmp_path / "runs" / "my register" / "1"
+    run.mkdir(parents=True)
+    (run / "report.html").touch()
+    failing = Finding(
+        cause=Cause("stale-read", "linearizable", "register"),
+        spec=WORLD,
+        sentence="INVALID: a read of <script>",
+        directory="/ci/runs/7/store/hunt/runs/my register/1",
+    )
+    gone = msgspec.structs.replace(
+        failing,
+        cause=Cause("lost-write", "set", "set"),
+        directory="runs/pruned",
+        gone="2026-01-02",
+    )
+    findings = {finding.key: finding for finding in (failing, gone)}
+    page = page_of(tmp_path, Knowledge(runs=5, findings=findings))
+    assert "1 finding in 5 runs" in page
+    assert re.findall(r'href="([^"]+)">Report', page) == ["runs/my%20register/1/report.html"]
+    assert "lost-write in set" in page.partition('id="gone"')[2]
+    assert "<script>" not in page
+    assert 'id="places"' not in page, "real nodes report none"
+
+
+def test_a_page_of_undecided_runs_does_not_look_valid(tmp_path):
+    page = page_of(tmp_path, Knowledge(runs=2, undecided={"vacuous": Tally(runs=2)}))
+    assert '<body class="unknown">' in page
+    assert '<body class="valid">' in page_of(tmp_path, Knowledge(runs=1))
+
+
+def test_a_hunt_writes_its_page_but_not_over_another(tmp_path, invoke):
+    words = ("hunt", "register", "--minutes", "0.001", "--jobs", "1", "--directory", tmp_path)
+    page = tmp_path / "index.html"
+    result = invoke(*words)
+    assert f"page       {page}" in result.output
+    assert "Hunts: 0 findings" in page.read_text()
+
+    page.write_text("mine")
+    result = invoke(*words)
+    assert "was not written by splitbrain" in result.output
+    assert ("page       " in result.output, page.read_text()) == (False, "mine")
