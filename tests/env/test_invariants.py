@@ -150,6 +150,26 @@ def test_a_deposed_leader_need_not_know_the_reads_of_its_successor():
     assert run_in_memory(spec, catalogs.builtin()).kinds == ()
 
 
+def test_a_vote_is_judged_by_the_log_at_the_time_of_its_request(monkeypatch):
+    """n5 votes for n1, and gets an entry from the winner n4 before its slow disk has the vote."""
+    spec = TestSpec(
+        workload="kv", substrate="sim", time_limit_s=0.5, seed=817013522, rate_hz=10,
+        options={
+            "scale": 0.2, "slow-disks": "n5=50", "link-jitter-ms": 5, "sim-delay-ms": 0.5,
+            "sim-duplicates": 0.5, "sim-fsync-ms": 0.5, "sim-jitter-ms": 1.0, "sim-order": "time",
+            "sim-reordering": 0.1,
+        },
+    )  # fmt: skip
+    assert run_in_memory(spec, catalogs.builtin()).kinds == ()
+    monkeypatch.setattr(Raft, "accepts_log", lambda *_: True)
+    spec = TestSpec(
+        workload="register", substrate="sim", nodes=("n1", "n2", "n3"), time_limit_s=8.0,
+        nemesis=("partition", "kill"), nemesis_interval_s=1.0, seed=1, rate_hz=20,
+        options={"required-faults": "none", "rotation": "storm"},
+    )  # fmt: skip
+    assert "vote-for-old-log" in run_in_memory(spec, catalogs.builtin()).kinds
+
+
 def test_a_core_that_loses_half_of_a_joint_configuration(monkeypatch):
     set_membership = Raft._set_membership
     spec = TestSpec(

@@ -184,6 +184,7 @@ class Member:
         "_member_on",
         "_now_ns",
         "_open_requests",
+        "_positions_when_asked",
         "_promises_until_check",
         "_roster",
         "_transfer_term",
@@ -216,6 +217,9 @@ class Member:
         """As a leader: the last index that each member has acknowledged, by node and member."""
         self._votes: set[str] = set()
         """As a candidate: the nodes whose votes have reached it."""
+        self._positions_when_asked: dict[tuple[str, int], tuple[int, int]] = {}
+        """As a voter: its last entry when it was asked, by candidate and term; of several, the oldest.
+        While its vote is being stored, it may get entries from another candidate that has won."""
         self._checked_commit = 0
         """As a leader: the commit index up to which entries were checked, or were known from others.
         They are not checked again: the voters may have changed, and a majority of the new ones may lack
@@ -336,7 +340,10 @@ class Member:
                         is_same, (*self._member_key, term), message.to
                     )
         elif role in (Role.CANDIDATE, Role.LEADER):  # its log has at most grown since
-            is_older = _last_position(receiver_log) < _last_position(own_log)
+            position = self._positions_when_asked.get(
+                (message.to, term), _last_position(own_log)
+            )
+            is_older = _last_position(receiver_log) < position
             self._invariants.vote_for_old_log.unless(
                 not is_older, (*self._member_key, term), message.to
             )
@@ -522,6 +529,10 @@ class Member:
             if leader is not None and leader._core.term == term:
                 leader._contacts[self._core.node] = roster.request_count, leader._now_ns()
         elif not message.reject:
+            if message.kind is VOTE:
+                position = _last_position(self._core.log)
+                earlier = self._positions_when_asked.get((sender, term), position)
+                self._positions_when_asked[sender, term] = min(earlier, position)
             self._on_reply(message)
             self._check_commit()
 
