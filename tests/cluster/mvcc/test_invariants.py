@@ -203,8 +203,12 @@ def test_a_read_passes_no_lock_of_a_committed_transaction(broken):
     database.read(B, 20, 0)  # the transaction will commit at a later timestamp
     database.apply([unlock(A), record(A, 5, 25)])
     database.read(B, 24, 0)
+    database.read(B, 25, 0, may_commit=True)  # its own validation, which was delayed
     assert not broken
     database.read(B, 25, 0)
+    assert list(broken) == ["passed-commit"]
+    broken.clear()
+    database.read(B, 26, 0, may_commit=True)
     assert list(broken) == ["passed-commit"]
 
 

@@ -284,13 +284,14 @@ class Database:
     ) -> None:
         """A snapshot read at ``read_ts`` has returned the version of ``commit_ts``; 0: none.
 
-        ``may_commit``: the reader itself may commit at ``read_ts``.
+        ``may_commit``: the reader itself may commit at ``read_ts``, or has done so since it sent the
+        request.
         """
         MISSED_COMMIT.unless(commit_ts == self._visible_commit_ts(key, read_ts), (read_ts,))
         lock = self.locks.get(key)
         if lock is not None and lock.kind in _CHANGING:
             committed_at = self.commits.get(lock.start_ts, TS_MAX)
-            PASSED_COMMIT.unless(committed_at > read_ts, (lock.start_ts,))
+            PASSED_COMMIT.unless(committed_at > read_ts - may_commit, (lock.start_ts,))
         self.max_read_ts[key] = max(read_ts - may_commit, self.max_read_ts.get(key, 0))
         self.read_keys.setdefault(read_ts, []).append(key)
 
