@@ -78,6 +78,18 @@ def test_async_commits_fall_back_beyond_their_safe_window(window_ms):
     assert ("client-path-fell-back" in run.places) == (window_ms == 0)
 
 
+def test_clients_wait_long_for_a_slow_store_that_no_majority_can_do_without():
+    worlds = [draw_world(seed, CATALOG, workloads=("append",)) for seed in range(80)]
+    timeouts_t = {
+        round(world.options["op-timeout"] / system.election_timeout_s(world), 1)
+        for world in worlds
+        for system in (catalogs.make_system(world, CATALOG),)
+        if world.options["replicas"] < 3
+        and world.options.keys() & {"slow-disks", "slow-appliers"}
+    }
+    assert timeouts_t == {2.0}
+
+
 def test_workloads_are_chosen_by_name():
     workloads = {
         draw_world(seed, CATALOG, workloads=["bank", "kv"]).workload for seed in range(9)

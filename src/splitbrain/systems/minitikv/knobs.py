@@ -215,4 +215,8 @@ def world_options(
     if option and len(stores) >= _REPLICAS:  # with fewer stores every majority would include it
         store_delays = tuple(f"{store}={ms}" for store in stores for ms in _SLOW_STORES[option])
         options[option] = choices.choice(option, store_delays)
+        if transactional and int(options["replicas"] or 0) < _REPLICAS:
+            # Its regions wait for it at each write: with a short timeout none would ever succeed.
+            longest_t = max(_WORLD_OP_TIMEOUT_T["txn"])
+            options["op-timeout"] = round(longest_t * config.election_timeout_s, 3)
     return {name: value for name, value in options.items() if value is not None}
