@@ -55,7 +55,7 @@ from splitbrain.workloads.txn_keys import FINAL
 
 OPTIONS = {
     "txn-mode": Option(
-        words="transactions: optimistic, pessimistic, or both in turn",
+        words="transactions: optimistic, pessimistic, or both, half of each",
         default="optimistic",
         one_of=("optimistic", "pessimistic", "both"),
     ),
@@ -180,7 +180,7 @@ def _completion(op: Op, kind: Any, error: str, ext: Mapping[str, Any]) -> Op:
 
 
 def options_of(option: Mapping[str, Any], op: Op) -> TxnOptions:
-    """How to run an operation's transaction; with mode ``both`` every second one is pessimistic.
+    """How to run an operation's transaction; with mode ``both`` half of them are pessimistic.
 
     Stale reads need a version: a transaction without one reads from leaders.  Final reads have to see
     every acknowledged write.  Read committed does not promise that, so they read a snapshot; nor do
@@ -188,7 +188,8 @@ def options_of(option: Mapping[str, Any], op: Op) -> TxnOptions:
     """
     mode = option["txn-mode"]
     if mode == "both":
-        mode = "pessimistic" if op.index % 2 else "optimistic"
+        # Not the parity of the index: under a steady load all invocations have the same one.
+        mode = "pessimistic" if op.index.bit_count() % 2 else "optimistic"
     isolation = option["isolation"]
     if op.ext == FINAL and isolation == "read-committed":
         isolation = "snapshot"
