@@ -136,6 +136,23 @@ def test_waiting_requests_are_refused_when_the_leader_is_cut_off(bootstrapped):
     assert bootstrapped.call_leader(pd_gc.GetGcSafePoint()).safe_point == 0
 
 
+def test_a_write_that_a_snapshot_covers_is_undetermined(pd_world):
+    world = pd_world(pd_snapshot_tail=0)
+    world.start()
+    assert world.call_leader(parse("Bootstrap 1 1")).error is None
+    leader = world.leader()
+    world.isolate(leader)
+    token = world.ask(leader, pd_gc.UpdateGcSafePoint(5))
+    world.run_ms(4000)
+    assert world.call_leader(pd_gc.UpdateGcSafePoint(3)).error is None
+    world.stores[world.leader()].control("compact", {})
+    world.run_ms(1000)
+    world.cut_links.clear()
+    assert world.run_ms(10_000, lambda: token in world.replies)
+    assert isinstance(world.replies[token].error, pd_errors.PdUndetermined)
+    assert world.call_leader(pd_gc.GetGcSafePoint()).safe_point == 3
+
+
 def test_an_eviction_survives_a_change_of_leader(bootstrapped):
     assert bootstrapped.run_verb("evict-leader", store=2)
     first = bootstrapped.leader()

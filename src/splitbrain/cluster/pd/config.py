@@ -44,7 +44,6 @@ class PdConfig(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         election_s: lower bound of its randomised election timeout.
         ticks_per_election: ticks in one election timeout.
         bugs: seeded bugs, by name.
-        pd_snapshot_tail: entries kept before a snapshot, for members that are a little behind.
         max_pending: maximum number of waiting requests; PD refuses more as busy.
         leader_operators: maximum number of concurrent leader transfers.  (TiKV: 4)
         replica_operators: maximum number of concurrent repairs.  (TiKV: 64)
@@ -66,7 +65,6 @@ class PdConfig(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     election_s: float = 3.0
     ticks_per_election: int = 30
     bugs: tuple[str, ...] = ()
-    pd_snapshot_tail: int = 100
     max_pending: int = 10_000
     leader_operators: int = 4
     replica_operators: int = 64
@@ -122,6 +120,10 @@ class PdConfig(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     pd_snapshot_every: Annotated[
         int, _option("applied entries between two snapshots of PD's own state")
     ] = 1000
+    pd_snapshot_tail: Annotated[
+        int,
+        _option("entries kept before such a snapshot, for members that are a little behind", 0),
+    ] = 100
 
     def __post_init__(self) -> None:
         """Refuse settings that can never work."""

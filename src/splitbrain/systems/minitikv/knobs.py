@@ -151,6 +151,7 @@ _WORLD_DRIVEN: Mapping[str, tuple[Scalar | None, ...]] = {
     "tso-window-s": (0.1, 1.0, 3.0),
     "id-block": (1, 10, 1000),
     "pd-snapshot-every": (5, 50, 1000),
+    "pd-snapshot-tail": (0, 0, 100),
     "store-down-s": (10.0, 60.0),
 }
 _SPARE_STORES_MIN = 4
