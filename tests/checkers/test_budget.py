@@ -1,6 +1,8 @@
 """Budgets are obeyed, and one hard key does not use up the time of many easy ones."""
 
+import importlib
 import itertools
+import sys
 import time
 
 import msgspec
@@ -175,6 +177,38 @@ def test_nothing_is_raised_once_a_budget_is_no_longer_held():
         IgnoresBudget().check(History(), {}, Budget())
     spins = sum(1 for _ in range(3_000_000))
     assert spins == 3_000_000
+
+
+SLOW_MODULE = """
+import time
+
+began = time.process_time()
+while time.process_time() - began < 0.3:
+    pass
+"""
+CHECKING_MODULE = """
+import time
+
+from splitbrain.checkers.budget import Budget
+from splitbrain.commands.limits import enforced
+
+began = time.process_time()
+with enforced(Budget(0.0)):
+    import loads_slowly
+
+    while time.process_time() - began < 10:
+        pass
+"""
+
+
+def test_an_import_is_completed_before_a_spent_budget_stops_the_code(tmp_path, monkeypatch):
+    """The budget is enforced within an import here, which must not switch it off."""
+    (tmp_path / "loads_slowly.py").write_text(SLOW_MODULE)
+    (tmp_path / "checks_as_it_loads.py").write_text(CHECKING_MODULE)
+    monkeypatch.syspath_prepend(tmp_path)
+    with pytest.raises(BudgetExhausted):
+        importlib.import_module("checks_as_it_loads")
+    assert sys.modules.pop("loads_slowly", None) is not None
 
 
 def test_who_takes_all_the_time_comes_last():

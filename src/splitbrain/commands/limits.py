@@ -1,12 +1,14 @@
 """Stops code that does not check its budget itself: readers of files, and checkers of plug-ins.
 
 A timer on CPU time interrupts the main thread.  In other threads, or if the host uses that timer, only
-code that checks its budget itself is limited.
+code that checks its budget itself is limited.  An import is never interrupted: it would leave files
+open, and a library such as numpy half loaded for all later checks of the process.
 """
 
 from __future__ import annotations
 
 import gc
+import inspect
 import signal
 import threading
 import time
@@ -29,6 +31,7 @@ class _Watch:
         self.budget = budget
         self.grace_s = grace_s
         self.spent_since_s: float | None = None
+        self.import_depth = _import_depth(inspect.currentframe())
 
     def check(self) -> None:
         """Raise BudgetExhausted if the budget has been spent for longer than the grace."""
@@ -44,8 +47,17 @@ class _Watch:
             raise BudgetExhausted(resource)
 
 
-def _tick(_number: int, _frame: FrameType | None) -> None:
-    if _watched:
+def _import_depth(frame: FrameType | None) -> int:
+    """How many frames of the stack belong to Python's import system."""
+    depth = 0
+    while frame is not None:
+        depth += frame.f_code.co_filename.startswith("<frozen importlib._bootstrap")
+        frame = frame.f_back
+    return depth
+
+
+def _tick(_number: int, frame: FrameType | None) -> None:
+    if _watched and _import_depth(frame) <= _watched[-1].import_depth:
         _watched[-1].check()
 
 
