@@ -105,6 +105,21 @@ def test_a_page_of_undecided_runs_does_not_look_valid(tmp_path):
     assert '<body class="valid">' in page_of(tmp_path, Knowledge(runs=1))
 
 
+@pytest.mark.parametrize(
+    ("kind", "checker", "tone"),
+    [
+        ("stale-read", "linearizable", "invalid"),
+        ("no-progress", "earned", "unknown"),
+        ("crash", "harness", "unknown"),
+    ],
+)
+def test_only_a_violation_makes_the_page_invalid(kind, checker, tone, tmp_path):
+    finding = Finding(cause=Cause(kind, checker, "register"), spec=WORLD)
+    page = page_of(tmp_path, Knowledge(runs=3, findings={finding.key: finding}))
+    assert f'<body class="{tone}">' in page
+    assert ">1 finding in 3 runs<" in page
+
+
 def test_a_hunt_writes_its_page_but_not_over_another(tmp_path, invoke):
     words = ("hunt", "register", "--minutes", "0.001", "--jobs", "1", "--directory", tmp_path)
     page = tmp_path / "index.html"

@@ -8,7 +8,7 @@ from urllib.parse import quote
 
 from splitbrain.catalog import Catalog
 from splitbrain.commands.drill.matrix import Catalogs
-from splitbrain.commands.hunt.findings import Knowledge, Tally, by_cause
+from splitbrain.commands.hunt.findings import Knowledge, Tally, by_cause, is_violation
 from splitbrain.commands.hunt.records import Records
 from splitbrain.commands.hunt.tasks import command_of
 from splitbrain.contracts.system import with_defaults
@@ -65,6 +65,7 @@ def write_page(
         processor_s=knowledge.processor_s,
         undecided={reason: tally.runs for reason, tally in knowledge.undecided.items()},
         causes=[listed(cause) for cause in by_cause(failing)],
+        has_violation=any(is_violation(finding.cause) for finding in failing),
         gone=listed([finding for finding in findings if finding.gone]),
         places=coverage(knowledge, catalog),
         commands={

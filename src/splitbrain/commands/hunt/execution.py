@@ -17,7 +17,7 @@ from typing import Any, Protocol
 import msgspec
 
 from splitbrain.commands.drill.matrix import Catalogs
-from splitbrain.commands.hunt.findings import HARNESS, STUCK, Knowledge, Tally
+from splitbrain.commands.hunt.findings import HARNESS, STUCK, Knowledge, Tally, is_violation
 from splitbrain.commands.hunt.records import Records
 from splitbrain.commands.hunt.steering import Choice, Steering
 from splitbrain.commands.hunt.tasks import Outcome, Report, Run, Shrink, Task, command_of
@@ -258,8 +258,7 @@ class Hunt:
             store = str(self._records.runs)
             return Report(self._last_task_number, finding.small, finding.cause.kind, store)
         remaining_s = min(_SHRINK_S, self._request.seconds - self._seconds)
-        is_invalid = finding.cause.checker != HARNESS and finding.cause.kind not in STUCK
-        is_shrinkable = is_simulated and is_invalid and self._request.shrink
+        is_shrinkable = is_simulated and is_violation(finding.cause) and self._request.shrink
         if (
             not is_shrinkable
             or finding.small

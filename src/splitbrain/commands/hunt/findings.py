@@ -34,6 +34,11 @@ ended: the kinds, with their checkers."""
 _DETAIL_MAX = 120
 
 
+def is_violation(cause: Cause) -> bool:
+    """Whether runs of this cause are invalid; those that broke or got stuck have no verdict."""
+    return cause.checker != HARNESS and cause.kind not in STUCK
+
+
 def cause_of(result: Result, history: History, workload: str) -> Cause:
     """The cause of an invalid result."""
     first = findings(result)[0]

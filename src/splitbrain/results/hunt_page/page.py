@@ -26,7 +26,8 @@ class Campaign(msgspec.Struct, frozen=True, kw_only=True):
     Attributes:
         undecided: how many runs had no verdict, by reason.
         causes: the findings that still fail, those of one cause together.
-        gone: those that no longer do.
+        has_violation: one of them is an invalid run, not only one that broke or got stuck.
+        gone: the findings that no longer fail.
         commands: for places that few runs reached, the command of one of them.
     """
 
@@ -35,6 +36,7 @@ class Campaign(msgspec.Struct, frozen=True, kw_only=True):
     processor_s: float
     undecided: Mapping[str, int]
     causes: Sequence[Sequence[ListedFinding]]
+    has_violation: bool
     gone: Sequence[ListedFinding]
     places: Sequence[PlaceCoverage]
     commands: Mapping[str, str]
@@ -42,11 +44,11 @@ class Campaign(msgspec.Struct, frozen=True, kw_only=True):
 
 def hunt_page(campaign: Campaign) -> str:
     """The page as one file."""
-    is_decided = campaign.runs > sum(campaign.undecided.values())
+    is_clean = not campaign.causes and campaign.runs > sum(campaign.undecided.values())
     places = campaign.places
     context = {
         "campaign": campaign,
-        "tone": "invalid" if campaign.causes else "valid" if is_decided else "unknown",
+        "tone": "invalid" if campaign.has_violation else "valid" if is_clean else "unknown",
         "never_reached": [place for place in places if place.is_missed],
         "prevented": [place for place in places if not place.runs and place.prevented],
         "reached": sorted(
