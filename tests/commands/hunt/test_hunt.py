@@ -9,6 +9,7 @@ import msgspec
 import pytest
 
 from splitbrain.cli_hunt import Screen
+from splitbrain.cluster.client.region_client import Background
 from splitbrain.commands.drill.matrix import Catalogs
 from splitbrain.commands.hunt.execution import Hunt, Request
 from splitbrain.commands.hunt.findings import Knowledge, Tally
@@ -215,14 +216,15 @@ def test_a_run_on_real_nodes_that_the_user_ends_is_no_finding() -> None:
 
 
 def test_a_campaign_goes_on_where_it_ended(tmp_path: Path) -> None:
-    causes_by_seed = {"easy": {1: STALE}, "hard": {}}
+    broken = Cause("AssertionError", "harness", "register")
+    causes_by_seed = {"easy": {1: STALE}, "hard": {1: broken}}
     hunted_bugs: list[str] = []
 
     def hunt_for(bug: str, request: Request) -> Any:
         hunted_bugs.append(bug)
-        return hunt(
-            request.directory, Scripted(causes_by_seed[bug]), processor_s=10, first=True
-        )[0]
+        workers = Scripted(causes_by_seed[bug])
+        ending = {"first": request.first, "past_errors": request.past_errors}
+        return hunt(request.directory, workers, processor_s=10, **ending)[0]
 
     for limit_s, states in ((10, ["found", "missed"]), (20, ["found", "open"])):
         trials = hunt_each(
@@ -324,6 +326,33 @@ def test_a_run_that_breaks_is_an_outcome() -> None:
     outcome = perform(Run(1, TestSpec(workload="no-such", substrate="sim")), Catalogs())
     assert (outcome.verdict, outcome.cause.checker) == ("error", "harness")
     assert "no-such" in outcome.sentence
+
+
+@pytest.mark.parametrize("store", ["", "runs"])
+def test_a_crash_in_a_background_task_is_a_finding_though_the_history_is_valid(
+    store: str,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    spec = TestSpec(workload="bank", substrate="sim", time_limit_s=1, seed=1)
+    task = Run(1, spec, store and str(tmp_path / store))
+    assert perform(task, Catalogs()).verdict == "valid"
+    start = Background.start
+
+    async def crash():
+        raise AssertionError("a rollback after commit 7")
+
+    def start_and_crash(self, work):
+        start(self, crash())
+        return start(self, work)
+
+    monkeypatch.setattr(Background, "start", start_and_crash)
+    outcome = perform(task, Catalogs())
+    assert (outcome.verdict, outcome.cause.checker) == ("error", "harness")
+    assert outcome.sentence == "AssertionError: a rollback after commit 7 in test_hunt.crash"
+    assert outcome.digest, "its repetition can be compared"
+    assert not caplog.records
 
 
 def test_a_real_finding_has_a_report_and_repeats_exactly(tmp_path: Path) -> None:

@@ -46,6 +46,7 @@ class Request(msgspec.Struct, frozen=True, kw_only=True):
         processor_s: a limit on processor time, including that of earlier hunts in this directory.
         seed: decides which worlds are chosen; each run has a seed of its own.
         first: end with the first finding.
+        past_errors: with ``first``, a run that broke does not end the hunt.
         shrink: whether findings are shrunk.
     """
 
@@ -54,6 +55,7 @@ class Request(msgspec.Struct, frozen=True, kw_only=True):
     processor_s: float = float("inf")
     seed: int = 0
     first: bool = False
+    past_errors: bool = False
     shrink: bool = True
 
 
@@ -209,6 +211,7 @@ class Hunt:
         if self._request.first and any(
             finding.key in self._reported and not finding.gone
             for finding in self._own_knowledge.findings.values()
+            if not (self._request.past_errors and finding.cause.checker == HARNESS)
         ):
             return True
         return self._is_time_over()

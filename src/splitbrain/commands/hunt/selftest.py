@@ -90,6 +90,7 @@ def hunt_each(
                 processor_s=limit_s,
                 seed=seed + knowledge[bug].runs,
                 first=True,
+                past_errors=True,
                 shrink=shrink,
             )
             interrupted = hunt(bug, request).interrupted

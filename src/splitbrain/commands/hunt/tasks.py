@@ -4,13 +4,15 @@
     Shrink   look for a smaller run with the same kind of anomaly
     Report   run the shrunk spec with a run directory, a report and a pytest file
 
-No error of a run ends a worker: a broken run is an outcome, and for the hunt a finding.
+No error of a run ends a worker: a broken run is an outcome, and for the hunt a finding.  So is a
+simulated run in which a callback raised: the event loop only logs that, and the history may be valid.
 """
 
 from __future__ import annotations
 
 import contextlib
 import hashlib
+import logging
 import signal
 import time
 import traceback
@@ -34,6 +36,7 @@ from splitbrain.history.history import History
 from splitbrain.history.jsonl import read_history
 from splitbrain.results.hunts import Cause, Shrunk
 from splitbrain.results.verdict_text import verdict_sentence
+from splitbrain.substrates.sim.loop import CALLBACK_FAILED
 
 _RUN_CPU_S = 300.0
 """A simulation takes some seconds; one that takes this long hangs."""
@@ -127,14 +130,20 @@ def perform(task: Task, catalogs: Catalogs, run: RunSpec | None = None) -> Outco
     began_s = time.process_time()
     run = run or partial(run_here, catalogs, Stop())
     try:
-        if isinstance(task, Shrink):
-            outcome = _shrink(task, catalogs)
-        elif isinstance(task, Report):
-            outcome = _report(task, catalogs)
-        elif task.store:
-            outcome = _stored_outcome(task, run(task.spec, Path(task.store)))
-        else:
-            outcome = _run_in_memory(task, catalogs)
+        with _callback_errors() as errors:
+            if isinstance(task, Shrink):
+                outcome = _shrink(task, catalogs)
+            elif isinstance(task, Report):
+                outcome = _report(task, catalogs)
+            elif task.store:
+                outcome = _stored_outcome(task, run(task.spec, Path(task.store)))
+            else:
+                outcome = _run_in_memory(task, catalogs)
+        if errors and isinstance(task, Run) and outcome.cause is None:
+            broken = outcome_of_error(task, errors[0])
+            outcome = msgspec.structs.replace(
+                outcome, verdict=broken.verdict, cause=broken.cause, sentence=broken.sentence
+            )
     except (Exception, SystemExit, HangingRun) as error:  # noqa: BLE001 - it is what the hunt looks for
         outcome = outcome_of_error(task, error)
     return msgspec.structs.replace(outcome, processor_s=time.process_time() - began_s)
@@ -237,6 +246,27 @@ def command_of(spec: TestSpec, catalogs: Catalogs) -> str:
     with contextlib.suppress(Exception):  # what broke a run may break this too
         return rerun_command_here(catalogs, spec, Path())
     return ""
+
+
+@contextlib.contextmanager
+def _callback_errors() -> Iterator[list[BaseException]]:
+    """Keep what callbacks of the simulated loop raise out of the log; the list gets the first error."""
+    errors: list[BaseException] = []
+
+    def is_logged(record: logging.LogRecord) -> bool:
+        error = record.exc_info[1] if record.exc_info else None
+        if error is None or not record.getMessage().startswith(CALLBACK_FAILED):
+            return True
+        if not errors:  # each holds on to its whole simulation
+            errors.append(error)
+        return False
+
+    logger = logging.getLogger("asyncio")
+    logger.addFilter(is_logged)
+    try:
+        yield errors
+    finally:
+        logger.removeFilter(is_logged)
 
 
 @contextlib.contextmanager

@@ -48,6 +48,9 @@ from typing import Any, NoReturn, TypeVar
 from splitbrain.env.random import Stream
 from splitbrain.errors import HarnessError
 
+CALLBACK_FAILED = "exception in callback"
+"""How the loop's log message about such an exception begins."""
+
 _Entry = tuple[int, int, Callable[[Any], None] | None, Any]
 """(when_ns, sequence, function of one argument, argument); for None the argument is a _Handle."""
 
@@ -487,7 +490,7 @@ class SimLoop(_NoOutsideWorld):
     ) -> None:
         self.call_exception_handler(
             {
-                "message": f"exception in callback {callback!r}",
+                "message": f"{CALLBACK_FAILED} {callback!r}",
                 "exception": error,
                 "handle": handle,
             }
