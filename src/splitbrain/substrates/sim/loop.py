@@ -49,7 +49,7 @@ from splitbrain.env.random import Stream
 from splitbrain.errors import HarnessError
 
 CALLBACK_FAILED = "exception in callback"
-"""How the loop's log message about such an exception begins."""
+"""The start of the message that is logged if a callback raises; hunts look for it."""
 
 _Entry = tuple[int, int, Callable[[Any], None] | None, Any]
 """(when_ns, sequence, function of one argument, argument); for None the argument is a _Handle."""
