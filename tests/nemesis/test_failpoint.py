@@ -62,6 +62,23 @@ def test_a_store_ends_at_every_step_of_raw_writes() -> None:
     at_every_step("register", RAW, 1)
 
 
+def test_a_step_of_stores_is_armed_only_on_stores() -> None:
+    history, result = run_small_cluster(
+        "register",
+        nodes=("n1", "n2", "n3", "pd1", "pd2", "pd3"),
+        nemesis=("failpoint",),
+        nemesis_interval_s=2.0,
+        rate_hz=10.0,
+        time_limit_s=40.0,
+        options={"pd": "apart"},
+        seed=2,
+    )
+    starts = [op.value for op in history.nemesis_ops() if op.f == "start-failpoint"]
+    assert {("one",), ("minority",)} <= {tuple(start["targets"]) for start in starts}
+    assert [op.error for op in history.nemesis_ops() if op.error] == []
+    assert result.verdict == "valid", result.summary
+
+
 def test_stores_and_members_end_at_every_step_of_transactions() -> None:
     at_every_step("append", TXN, 1)
 

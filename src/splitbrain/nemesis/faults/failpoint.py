@@ -15,6 +15,8 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
+import msgspec
+
 from splitbrain.cluster.failpoints import PD_POINTS, STORE_POINTS
 from splitbrain.contracts.fault import Proof
 from splitbrain.env.random import Stream
@@ -93,8 +95,7 @@ class FailPointFamily(BundledFamily):
         point = str(act.parameters.get("point", "before-apply"))
         if point not in PD_POINTS and point not in STORE_POINTS:
             raise UnknownName("fail point", point, [*STORE_POINTS, *PD_POINTS])
-        primaries = await self._world.running.primaries()
-        names = resolve_targets(self._world, act, primaries)
+        names = await self._nodes_with_step(act, point)
         proofs = {n: Proof(target=n, masked=mask) for n in names if (mask := self._down(n))}
         live_nodes = tuple(name for name in names if name not in proofs)
         self._record_start(
@@ -138,6 +139,17 @@ class FailPointFamily(BundledFamily):
             )
         await self._ledger.end(act.fault, act.id)
         return act.targets, act.parameters, proofs
+
+    async def _nodes_with_step(self, act: Act, point: str) -> tuple[str, ...]:
+        """A role such as ``one`` may choose nodes without a store, which lack a store's steps."""
+        world = self._world
+        primaries = await world.running.primaries()
+        names = resolve_targets(world, act, primaries)
+        if point in PD_POINTS:
+            return names
+        stores = tuple(n for n in names if n in world.client_nodes or n in act.targets)
+        any_store = msgspec.structs.replace(act, targets=("store",))
+        return stores or resolve_targets(world, any_store, primaries)
 
     async def _disarm_and_restart(self, names: tuple[str, ...], point: str) -> None:
         for name in names:
