@@ -316,6 +316,18 @@ def whose(thing: object) -> str:
         return f"{name} ({file})"
 
 
+def error_with_origin(error: BaseException) -> str:
+    """``KeyError: 'valeu' in client.invoke``: with the module and function that raised it."""
+    text = f"{type(error).__name__}: {error}".removesuffix(": ")
+    trace = error.__traceback__
+    while trace is not None and trace.tb_next is not None:
+        trace = trace.tb_next
+    if trace is None:
+        return text
+    code = trace.tb_frame.f_code
+    return f"{text} in {Path(code.co_filename).stem}.{code.co_name}"
+
+
 def mistake_in(exc: BaseException) -> str | None:
     """``file.py:18: KeyError: 'valeu'`` if the exception shows a mistake in a user's file, else None.
 

@@ -28,7 +28,7 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import SplitbrainError
 from splitbrain.results.left_out import left_out_lines
 from splitbrain.results.run_result import tried_faults_of
-from splitbrain.results.text import plural
+from splitbrain.results.text import plural, shorten, visible
 from splitbrain.unforeseen import tell_unforeseen
 
 if TYPE_CHECKING:
@@ -81,6 +81,7 @@ def setting_option(setting: Setting) -> Callable[[Any], Any]:
 LOAD = setting_option(SETTINGS["load"])
 
 EXIT_USAGE, EXIT_CANNOT = 2, 4
+_EXCEPTION_MAX = 200
 _OVERLAP_MIN = 0.01
 """Overlaps of faults are printed only if they last for at least this share of the time."""
 
@@ -290,6 +291,10 @@ def print_finished(finished: Finished) -> None:
         click.echo(f"faults  overlapped in {finished.overlap:.0%} of the time{hidden_text}")
     if stats.get("not_shown"):
         click.echo(f"faults  {_unproven_faults_text(stats['not_shown'])}")
+    if finished.exceptions:
+        first, *others = finished.exceptions
+        others_text = f", and {len(others)} more" if others else ""
+        click.echo(f"error   uncaught {visible(shorten(first, _EXCEPTION_MAX))}{others_text}")
     click.echo(f"run     {finished.directory}")
     click.echo(f"report  {finished.report}")
     if finished.verdict != "valid":

@@ -51,6 +51,7 @@ from splitbrain.results.runs import (
     read_run,
     write_result,
 )
+from splitbrain.results.uncaught import uncaught_exceptions
 from splitbrain.results.verdict_text import verdict_sentence
 
 
@@ -68,6 +69,7 @@ class Finished(msgspec.Struct, frozen=True, kw_only=True):
         cause: the system's own explanation of the first anomaly; usually empty.
         interrupted: a signal ended it early.
         overlap: the share of the main phase in which two faults or more were open at once.
+        exceptions: uncaught ones of clients, faults and background tasks; the verdict ignores them.
     """
 
     spec: TestSpec
@@ -80,6 +82,7 @@ class Finished(msgspec.Struct, frozen=True, kw_only=True):
     cause: str = ""
     interrupted: bool = False
     overlap: float = 0.0
+    exceptions: tuple[str, ...] = ()
 
     @property
     def verdict(self) -> Verdict:
@@ -318,4 +321,5 @@ def _finish(judgement: _Judgement, outcome: RunOutcome) -> Finished:
         overlap=overlap(fault_bands(run.history), marks["main"], marks["heal"])
         if is_complete
         else 0.0,
+        exceptions=tuple(uncaught_exceptions(run.history, run.events)),
     )

@@ -46,6 +46,8 @@ __all__ = [
 
 T = TypeVar("T")
 EventSink = Callable[[Mapping[str, Any]], None]
+UNCAUGHT = "uncaught-exception"
+"""The kind of the event that a simulation records if a callback or a background task raises."""
 
 
 class Links(dict[str, str]):

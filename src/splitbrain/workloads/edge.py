@@ -35,7 +35,7 @@ from splitbrain.contracts.workload import (
     Workload,
 )
 from splitbrain.env.random import Stream
-from splitbrain.env.tasks import end_tasks
+from splitbrain.env.tasks import end_tasks, start_task
 from splitbrain.errors import Definite, HarnessError, Undecodable
 from splitbrain.history.op import Op
 from splitbrain.workloads import txn_client
@@ -138,7 +138,7 @@ class _Device:
                 retry_s=min(5.0, option["link-period-s"] / 10),
             ),
         )
-        self._task = asyncio.create_task(self.proxy.run())
+        self._task = start_task(self.proxy.run())
 
     async def stop(self, *, restart: bool = False) -> None:
         """End the proxy; only the queue remains."""

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+import itertools
 from pathlib import Path
 from typing import Any
 
@@ -20,7 +22,10 @@ from splitbrain.commands.hunt.tasks import Outcome, Report, Run, Shrink, perform
 from splitbrain.commands.hunt.workers import LocalWorkers, OneByOne
 from splitbrain.commands.run import Abandoned
 from splitbrain.contracts.spec import TestSpec
+from splitbrain.nemesis.faults.failpoint import FailPointFamily
 from splitbrain.results.hunts import Cause, Finding, Shrunk
+from splitbrain.systems.minitikv.garbage import GarbageCollector
+from splitbrain.systems.minitikv.sessions import TxnSession
 
 STALE = Cause("stale-read", "linearizable", "register")
 FAILING = TestSpec(
@@ -328,31 +333,64 @@ def test_a_run_that_breaks_is_an_outcome() -> None:
     assert "no-such" in outcome.sentence
 
 
-@pytest.mark.parametrize("store", ["", "runs"])
-def test_a_crash_in_a_background_task_is_a_finding_though_the_history_is_valid(
-    store: str,
-    tmp_path: Path,
-    monkeypatch: pytest.MonkeyPatch,
-    caplog: pytest.LogCaptureFixture,
-) -> None:
-    spec = TestSpec(workload="bank", substrate="sim", time_limit_s=1, seed=1)
-    task = Run(1, spec, store and str(tmp_path / store))
-    assert perform(task, Catalogs()).verdict == "valid"
-    start = Background.start
+async def crash(*_):
+    raise AssertionError("a rollback after commit 7")
 
-    async def crash():
-        raise AssertionError("a rollback after commit 7")
 
+def crash_beside_background_work(start):
     def start_and_crash(self, work):
         start(self, crash())
         return start(self, work)
 
-    monkeypatch.setattr(Background, "start", start_and_crash)
+    return start_and_crash
+
+
+def crash_in_a_forgotten_task(start):
+    def start_and_forget(self, work):
+        asyncio.get_running_loop().create_task(crash())
+        return start(self, work)
+
+    return start_and_forget
+
+
+def crash_in_each_third_call(method):
+    calls = itertools.count(1)
+    return lambda *args, **kwargs: method(*args, **kwargs) if next(calls) % 3 else crash()
+
+
+@pytest.mark.parametrize(
+    ("owner", "method", "break_it", "origin", "store"),
+    [
+        (Background, "start", crash_beside_background_work, "test_hunt.crash", ""),
+        (Background, "start", crash_beside_background_work, "test_hunt.crash", "runs"),
+        (Background, "start", crash_in_a_forgotten_task, "test_hunt.crash", ""),
+        (GarbageCollector, "round", lambda _: crash, "test_hunt.crash", ""),
+        (TxnSession, "transact", crash_in_each_third_call, "the operation ", ""),
+        (FailPointFamily, "start", lambda _: crash, "the operation start-failpoint", ""),
+    ],
+)
+def test_an_uncaught_exception_is_a_finding_though_the_history_has_no_anomaly(
+    owner, method, break_it, origin, store, tmp_path, monkeypatch
+) -> None:
+    spec = TestSpec(
+        workload="bank",
+        substrate="sim",
+        time_limit_s=2,
+        rate_hz=30,
+        nemesis=("failpoint",),
+        nemesis_interval_s=0.5,
+        options={"gc-life-s": 3.0, "required-faults": "none"},
+        seed=1,
+    )
+    task = Run(1, spec, store and str(tmp_path / store))
+    assert perform(task, Catalogs()).cause is None
+    monkeypatch.setattr(owner, method, break_it(getattr(owner, method)))
     outcome = perform(task, Catalogs())
-    assert (outcome.verdict, outcome.cause.checker) == ("error", "harness")
-    assert outcome.sentence == "AssertionError: a rollback after commit 7 in test_hunt.crash"
+    assert (outcome.verdict, outcome.cause.kind) == ("error", "AssertionError")
+    assert outcome.sentence.startswith(f"AssertionError: a rollback after commit 7 in {origin}")
     assert outcome.digest, "its repetition can be compared"
-    assert not caplog.records
+    if store:
+        assert outcome.sentence in Path(outcome.directory, "report.html").read_text()
 
 
 def test_a_real_finding_has_a_report_and_repeats_exactly(tmp_path: Path) -> None:

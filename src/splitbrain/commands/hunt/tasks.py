@@ -5,18 +5,16 @@
     Report   run the shrunk spec with a run directory, a report and a pytest file
 
 No error of a run ends a worker: a broken run is an outcome, and for the hunt a finding.  So is a
-simulated run in which a callback raised: the event loop only logs that, and the history may be valid.
+simulated run with an uncaught exception, although its history may be valid.
 """
 
 from __future__ import annotations
 
 import contextlib
 import hashlib
-import logging
 import signal
 import time
-import traceback
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from types import FrameType
@@ -32,11 +30,12 @@ from splitbrain.commands.memory_run import run_in_memory
 from splitbrain.commands.run import Finished
 from splitbrain.commands.shrink import shrink_spec, write_small_run
 from splitbrain.contracts.spec import TestSpec
+from splitbrain.errors import error_with_origin
 from splitbrain.history.history import History
 from splitbrain.history.jsonl import read_history
 from splitbrain.results.hunts import Cause, Shrunk
+from splitbrain.results.uncaught import uncaught_exceptions
 from splitbrain.results.verdict_text import verdict_sentence
-from splitbrain.substrates.sim.loop import CALLBACK_FAILED
 
 _RUN_CPU_S = 300.0
 """A simulation takes some seconds; one that takes this long hangs."""
@@ -130,20 +129,17 @@ def perform(task: Task, catalogs: Catalogs, run: RunSpec | None = None) -> Outco
     began_s = time.process_time()
     run = run or partial(run_here, catalogs, Stop())
     try:
-        with _callback_errors() as errors:
-            if isinstance(task, Shrink):
-                outcome = _shrink(task, catalogs)
-            elif isinstance(task, Report):
-                outcome = _report(task, catalogs)
-            elif task.store:
-                outcome = _stored_outcome(task, run(task.spec, Path(task.store)))
-            else:
-                outcome = _run_in_memory(task, catalogs)
-        if errors and isinstance(task, Run) and outcome.cause is None:
-            broken = outcome_of_error(task, errors[0])
-            outcome = msgspec.structs.replace(
-                outcome, verdict=broken.verdict, cause=broken.cause, sentence=broken.sentence
+        if isinstance(task, Shrink):
+            outcome = _shrink(task, catalogs)
+        elif isinstance(task, Report):
+            outcome = _report(task, catalogs)
+        elif task.store:
+            finished = run(task.spec, Path(task.store))
+            outcome = _with_exceptions(
+                task, _stored_outcome(task, finished), finished.exceptions
             )
+        else:
+            outcome = _run_in_memory(task, catalogs)
     except (Exception, SystemExit, HangingRun) as error:  # noqa: BLE001 - it is what the hunt looks for
         outcome = outcome_of_error(task, error)
     return msgspec.structs.replace(outcome, processor_s=time.process_time() - began_s)
@@ -151,18 +147,24 @@ def perform(task: Task, catalogs: Catalogs, run: RunSpec | None = None) -> Outco
 
 def outcome_of_error(task: Task, error: BaseException) -> Outcome:
     """The outcome of a run that raised an error."""
-    error_text = f"{type(error).__name__}: {error}"
-    frames = traceback.extract_tb(error.__traceback__)
-    location = f" in {Path(frames[-1].filename).stem}.{frames[-1].name}" if frames else ""
-    cause = Cause(
-        type(error).__name__,
-        HARNESS,
-        task.spec.workload,
-        without_numbers(error_text + location),
-    )
-    return Outcome(
-        number=task.number, verdict="error", cause=cause, sentence=error_text + location
-    )
+    outcome = Outcome(number=task.number, verdict="error")
+    return _as_broken(task, outcome, type(error).__name__, error_with_origin(error))
+
+
+def _with_exceptions(task: Run, outcome: Outcome, exceptions: Sequence[str]) -> Outcome:
+    """A simulated run with an uncaught exception is broken, unless it shows something worse.
+
+    On real nodes drivers raise all kinds of exceptions when a connection breaks.
+    """
+    if not exceptions or outcome.cause is not None or task.spec.substrate != "sim":
+        return outcome
+    first = exceptions[0]
+    return _as_broken(task, outcome, first.split()[0].removesuffix(":"), first)
+
+
+def _as_broken(task: Task, outcome: Outcome, error_class: str, sentence: str) -> Outcome:
+    cause = Cause(error_class, HARNESS, task.spec.workload, without_numbers(sentence))
+    return msgspec.structs.replace(outcome, verdict="error", cause=cause, sentence=sentence)
 
 
 def _run_in_memory(task: Run, catalogs: Catalogs) -> Outcome:
@@ -172,9 +174,10 @@ def _run_in_memory(task: Run, catalogs: Catalogs) -> Outcome:
     sentence = ""
     if outcome.cause is not None:
         sentence = verdict_sentence(run.result, run.history, run.spec, run.faults)
-    return msgspec.structs.replace(
+    outcome = msgspec.structs.replace(
         outcome, sentence=sentence, places=run.places, simulated_s=run.seconds
     )
+    return _with_exceptions(task, outcome, uncaught_exceptions(run.history, run.events))
 
 
 def _report(task: Report, catalogs: Catalogs) -> Outcome:
@@ -246,27 +249,6 @@ def command_of(spec: TestSpec, catalogs: Catalogs) -> str:
     with contextlib.suppress(Exception):  # what broke a run may break this too
         return rerun_command_here(catalogs, spec, Path())
     return ""
-
-
-@contextlib.contextmanager
-def _callback_errors() -> Iterator[list[BaseException]]:
-    """Keep what callbacks of the simulated loop raise out of the log; the list gets the first error."""
-    errors: list[BaseException] = []
-
-    def is_logged(record: logging.LogRecord) -> bool:
-        error = record.exc_info[1] if record.exc_info else None
-        if error is None or not record.getMessage().startswith(CALLBACK_FAILED):
-            return True
-        if not errors:  # each holds on to its whole simulation
-            errors.append(error)
-        return False
-
-    logger = logging.getLogger("asyncio")
-    logger.addFilter(is_logged)
-    try:
-        yield errors
-    finally:
-        logger.removeFilter(is_logged)
 
 
 @contextlib.contextmanager

@@ -5,6 +5,7 @@ A hunt knows only the protocol ``Workers``; tasks and outcomes travel as plain d
 
 from __future__ import annotations
 
+import logging
 import sys
 import sysconfig
 from multiprocessing.connection import Connection
@@ -109,6 +110,7 @@ class OneByOne:
 
 def serve(fd: int) -> None:
     """Carry out tasks in this process, until the other end of the connection is closed."""
+    logging.getLogger("asyncio").disabled = True  # its tracebacks would come with every run
     connection = Connection(fd)
     tasks = requests_of(connection, Task)
     catalogs = Catalogs()

@@ -3,8 +3,8 @@
 A reader who sees a hundred timeouts wants to know at once whether the system or the test failed.  So
 there are two lists.  The first is on the **system under test**: failures, operations without an
 answer, and crashed nodes.  The second is on the **harness**: exceptions that a client did not
-classify, faults that failed, checkers that crashed, reasons why a run was no complete test, files
-that were partly read, and parts of the page that could not be made.
+classify or that a background task raised, faults that failed, checkers that crashed, reasons why a run
+was no complete test, files that were partly read, and parts of the page that could not be made.
 
 Clients report errors by a code in lower case (``timeout``, ``no-leader``).  An error that begins with
 the name of a class is an exception that the client did not expect.
@@ -29,10 +29,12 @@ from splitbrain.results.report.frame import OK, OUTCOMES, Frame
 from splitbrain.results.report.page import Page
 from splitbrain.results.report.size_limits import cut
 from splitbrain.results.text import clock, count, plural
+from splitbrain.results.uncaught import background_exceptions
 from splitbrain.results.verdict_text import REASONS
 
 _CLASS = re.compile(r"^(?:no-client: )?([A-Za-z_][\w.]*\.)?[A-Z]\w*(?::|$)")
 _ROWS_MAX = 100
+_EXCEPTIONS_MAX = 10
 _TEXT_MAX = 300
 _DETAIL_MAX = 2_000
 _MORE_MAX = 20_000
@@ -133,6 +135,7 @@ def harness_problems(page: Page, failures: Sequence[Failure]) -> list[Problem]:
     unforeseen = "an exception that the client does not classify"
     problems = [
         *(Problem(unforeseen, f.example, f.number, f.first) for f in failures if f.unforeseen),
+        *_background_problems(page),
         *_run_problems(page.nemesis),
         *_fault_problems(page.bands),
         *_checker_problems(page.result),
@@ -146,6 +149,14 @@ def harness_problems(page: Page, failures: Sequence[Failure]) -> list[Problem]:
             more=cut(problem.more, _MORE_MAX),
         )
         for problem in problems[:_ROWS_MAX]
+    ]
+
+
+def _background_problems(page: Page) -> list[Problem]:
+    counts = Counter(text for _, text in background_exceptions(page.data.events))
+    return [
+        Problem("an exception in a background task", text, number)
+        for text, number in counts.most_common(_EXCEPTIONS_MAX)
     ]
 
 

@@ -48,9 +48,6 @@ from typing import Any, NoReturn, TypeVar
 from splitbrain.env.random import Stream
 from splitbrain.errors import HarnessError
 
-CALLBACK_FAILED = "exception in callback"
-"""The start of the message that is logged if a callback raises; hunts look for it."""
-
 _Entry = tuple[int, int, Callable[[Any], None] | None, Any]
 """(when_ns, sequence, function of one argument, argument); for None the argument is a _Handle."""
 
@@ -490,7 +487,7 @@ class SimLoop(_NoOutsideWorld):
     ) -> None:
         self.call_exception_handler(
             {
-                "message": f"{CALLBACK_FAILED} {callback!r}",
+                "message": f"exception in callback {callback!r}",
                 "exception": error,
                 "handle": handle,
             }

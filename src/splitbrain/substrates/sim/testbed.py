@@ -19,11 +19,11 @@ import msgspec
 
 from splitbrain.contracts.fault import Fault
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.testbed import Links, NodeCrash, Program, RunInfo
+from splitbrain.contracts.testbed import UNCAUGHT, Links, NodeCrash, Program, RunInfo
 from splitbrain.contracts.topology import distance_ms, jitter_ms
 from splitbrain.env import Env, Shell
 from splitbrain.env.places import watch
-from splitbrain.errors import HarnessError
+from splitbrain.errors import Definite, HarnessError, Undetermined, error_with_origin
 from splitbrain.substrates.sim.caller import SimCaller
 from splitbrain.substrates.sim.disk import SimDisk
 from splitbrain.substrates.sim.knobs import Knobs, permanent_client_shape, permanent_shape
@@ -35,6 +35,8 @@ T = TypeVar("T")
 
 _GRID_NS = 1_000_000
 _HOUR_NS = 3_600_000_000_000
+_FAILED_CALL = (Definite, Undetermined, OSError, EOFError)
+"""A call that its caller has abandoned may end with these, although nobody waits for it."""
 
 
 class SimClocks:
@@ -108,6 +110,7 @@ class SimTestbed:
         self._spec = spec = run.spec
         self._opened_ns = loop.now_ns
         self._visits = run.visits
+        self._events = run.events
         self._logbook = Logbook(spec.nodes, self.time_ns, run.events, run.directory)
         self._callers: dict[str, SimCaller] = {}
         random = run.random.child("substrate")
@@ -155,6 +158,18 @@ class SimTestbed:
                 )
         self.clock = SimClocks(loop, self.nodes)
         watch(run.visits)
+        loop.set_exception_handler(self._record_exception)
+
+    def _record_exception(self, loop: SimLoop, context: dict[str, Any]) -> None:
+        """Record what a callback raised, or a task that nobody awaits; the log gets the traceback."""
+        error = context.get("exception")
+        is_abandoned_call = "future" in context and isinstance(error, _FAILED_CALL)
+        if error is not None and not is_abandoned_call:
+            text = error_with_origin(error)
+            self._events(
+                {"time_ns": self.time_ns(), "node": None, "kind": UNCAUGHT, "text": text}
+            )
+        loop.default_exception_handler(context)
 
     def node(self, name: str) -> SimNode:
         node = self.nodes.get(name)
@@ -238,6 +253,7 @@ class SimTestbed:
             await caller.close()
         self._logbook.close()
         watch(None)
+        self._loop.set_exception_handler(None)
 
 
 class SimSubstrate:

@@ -20,6 +20,7 @@ from splitbrain.cluster.client.gc import GarbageDriver, check_life
 from splitbrain.cluster.client.txn import TxnClient
 from splitbrain.cluster.messages.pd_gc import GetGcSafePoint
 from splitbrain.contracts.spec import TestSpec
+from splitbrain.env.tasks import start_task
 from splitbrain.errors import Definite, RequestError
 
 LIMIT_S = 30.0
@@ -113,7 +114,7 @@ class GarbageCollector:
     def start(self) -> None:
         """Run periodic rounds from now on, if the test asks for them."""
         if self._times.life_s and self._task is None:
-            self._task = asyncio.create_task(self._run())
+            self._task = start_task(self._run())
 
     async def _run(self) -> None:
         pacer = self._client.regions.pacer

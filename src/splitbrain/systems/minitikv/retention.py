@@ -19,6 +19,7 @@ from splitbrain.checkers.transactions.evidence import Footprint
 from splitbrain.cluster.client.gc import Holder
 from splitbrain.contracts.workload import Body, TxnOptions
 from splitbrain.env import Pacer
+from splitbrain.env.tasks import start_task
 from splitbrain.errors import Definite
 from splitbrain.systems.minitikv.sessions import TxnSession
 
@@ -54,7 +55,7 @@ class Retention:
 
     def start(self) -> None:
         if self._task is None:
-            self._task = asyncio.create_task(self._run())
+            self._task = start_task(self._run())
 
     async def _run(self) -> None:
         while True:
