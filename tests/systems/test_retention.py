@@ -8,8 +8,12 @@ from typing import Any
 import pytest
 from click.testing import CliRunner
 
+from splitbrain import catalog
 from splitbrain.cli import main
+from splitbrain.commands.memory_run import run_in_memory
+from splitbrain.contracts.spec import ScheduledFault, TestSpec
 from splitbrain.results.runs import read_run
+from splitbrain.results.uncaught import uncaught_exceptions
 
 RUN = "run versioned --on sim --nodes 3 --time-limit 2 --rate 60 --seed 1 --option stay-s=2"
 
@@ -44,6 +48,27 @@ def test_a_short_life_refuses_a_report_what_a_hold_keeps(tmp_path: Path) -> None
     assert all(op.f == "read-at" for op in refused)
     values, _ = gauges(tmp_path / "held", *short, "gc-hold-s=3")
     assert values["refused-reads"] == 0
+
+
+def test_collection_goes_on_after_a_round_that_met_a_recovering_store() -> None:
+    restart = (
+        ScheduledFault(time_ns=2_900_000_000, f="start-kill", targets=("n3",), id="k"),
+        ScheduledFault(time_ns=3_000_000_000, f="stop-kill", id="k"),
+    )
+    spec = TestSpec(
+        workload="bank",
+        substrate="sim",
+        nodes=("n1", "n2", "n3"),
+        rate_hz=10,
+        time_limit_s=8,
+        schedule=restart,
+        options={"gc-life-s": 3.0, "slow-disks": "n3=1000"},
+        seed=1,
+    )
+    run = run_in_memory(spec, catalog.builtin())
+    assert uncaught_exceptions(run.history, run.events) == []
+    dumps = [op.value for op in run.history if op.f == "dump" and op.type == "ok"]
+    assert any(part.get("archive") for dump in dumps for part in dump.get("parts", ()))
 
 
 @pytest.mark.parametrize(

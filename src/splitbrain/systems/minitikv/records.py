@@ -47,7 +47,7 @@ class Records:
         """The content of the regions that ``node`` leads, confirmed by a majority.
 
         Raises:
-            Definite: no-dump; it is down, or has lost the leadership of a region.
+            Definite: no-dump; it is down or recovering, or has lost the leadership of a region.
         """
         if self._testbed.node(node).state().status == "new":  # a spare that was not started
             return []
@@ -55,7 +55,7 @@ class Records:
             answer = await self._testbed.node(node).control(
                 "regions", {}, timeout_s=_STATUS_TIMEOUT_S
             )
-        except (ConnectionError, TimeoutError) as error:
+        except (ConnectionError, TimeoutError, ValueError) as error:
             raise Definite("no-dump", str(error)) from error
         parts = []
         for region in answer["regions"]:
