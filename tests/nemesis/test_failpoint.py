@@ -79,6 +79,24 @@ def test_a_step_of_stores_is_armed_only_on_stores() -> None:
     assert result.verdict == "valid", result.summary
 
 
+def test_a_node_without_the_step_proves_nothing_and_does_not_break_the_heal() -> None:
+    step = {"point": "pd-before-apply"}
+    history, result = run_small_cluster(
+        nodes=("n1", "n2", "n3", "n4"),
+        schedule=(
+            ScheduledFault(
+                time_ns=2 * 10**9, f="start-failpoint", id="f", targets=("n4",), parameters=step
+            ),
+        ),
+        rate_hz=10.0,
+        time_limit_s=3.0,
+    )
+    assert [op.error for op in history.nemesis_ops() if op.error] == []
+    (proof,) = [op for op in history if op.f == "stop-failpoint"][-1].value["proof"]
+    assert "no member of the placement driver" in proof["observed"]
+    assert (result.verdict, result.reason) == ("unknown", "no-effect")
+
+
 def test_stores_and_members_end_at_every_step_of_transactions() -> None:
     at_every_step("append", TXN, 1)
 

@@ -20,7 +20,7 @@ import msgspec
 from splitbrain.cluster.failpoints import PD_POINTS, STORE_POINTS
 from splitbrain.contracts.fault import Proof
 from splitbrain.env.random import Stream
-from splitbrain.errors import UnknownName
+from splitbrain.errors import RequestError, UnknownName
 from splitbrain.nemesis.base import Act, Draft, Outcome, resolve_targets
 from splitbrain.nemesis.bundled import BundledFamily, Description
 from splitbrain.nemesis.ledger import HOLDS, Harm
@@ -95,6 +95,9 @@ class FailPointFamily(BundledFamily):
         point = str(act.parameters.get("point", "before-apply"))
         if point not in PD_POINTS and point not in STORE_POINTS:
             raise UnknownName("fail point", point, [*STORE_POINTS, *PD_POINTS])
+        after = int(act.parameters.get("after", 1))
+        if after < 0:
+            raise RequestError(f"fault failpoint: after={after} is less than 0")
         names = await self._nodes_with_step(act, point)
         proofs = {n: Proof(target=n, masked=mask) for n in names if (mask := self._down(n))}
         live_nodes = tuple(name for name in names if name not in proofs)
@@ -105,7 +108,7 @@ class FailPointFamily(BundledFamily):
             start_data=point,
         )
         for name in live_nodes:
-            await self._arm(name, point, int(act.parameters.get("after", 1)))
+            await self._arm(name, point, after)
             if point.endswith("compact"):
                 with suppress(ConnectionError, TimeoutError, ValueError):
                     await self._world.running.admin("compact", {"node": name})
@@ -173,6 +176,8 @@ class FailPointFamily(BundledFamily):
         if await self._has_ended(name):
             return Proof(target=name, effective=True, observed=f"ended at {point}")
         answer = await self._ask("list", name, point)
+        if "refusal" in answer:
+            return Proof(target=name, effective=False, observed=answer["refusal"])
         is_armed = bool(answer) and point in answer["armed"]
         words = f"has not come to {point}" if is_armed else f"runs, and {point} is not armed"
         return Proof(
@@ -185,10 +190,16 @@ class FailPointFamily(BundledFamily):
     async def _ask(
         self, verb: str, name: str, point: str, **further_arguments: Any
     ) -> Mapping[str, Any]:
-        """The node's reply; empty if there is none, because the node may just have ended."""
+        """The node's reply; empty if there is none, because the node may just have ended.
+
+        A node refuses a step that it lacks: while all members of the placement driver are down, the
+        role ``pd-leader`` is any store.
+        """
         prefix = "pd-" if point in PD_POINTS else ""
         arguments = {"node": name, "point": point, **further_arguments}
         try:
             return await self._world.running.admin(f"{prefix}failpoint-{verb}", arguments)
         except (ConnectionError, TimeoutError):
             return {}
+        except ValueError as refusal:
+            return {"refusal": str(refusal)}
