@@ -69,6 +69,8 @@ def listing(kind: str, catalog: Catalog) -> Sequence[tuple[str, ...]]:
             (name, summaries.get(name) or summary_of(catalog.families[name]))
             for name in catalog.nemeses
         ]
+    if kind == "systems":
+        return [(name, summary_of(make, name)) for name, make in catalog.systems.items()]
     return [(name, summary_of(make)) for name, make in getattr(catalog, kind).items()]
 
 
@@ -85,14 +87,18 @@ def _description(place: Place) -> str:
     )
 
 
-def summary_of(factory: object) -> str:
+def summary_of(factory: object, product: str = "") -> str:
     """The first line of its docstring, written as an entry of a list.
+
+    The first letter is lowered, except in a name: ``product``, or a word with more capitals.
 
     >>> summary_of(listing), summary_of(lambda: None)
     ('rows of name and description, for bugs of ``BUG_FIELDS``', '')
     """
     line = (getattr(factory, "func", factory).__doc__ or "").strip().split("\n")[0].rstrip(".")
-    return line if line[1:2].isupper() else line[:1].lower() + line[1:]
+    first_word = line.partition(" ")[0].rstrip(":,")
+    is_name = first_word.lower() == product or any(map(str.isupper, first_word[1:]))
+    return line if is_name else line[:1].lower() + line[1:]
 
 
 def _bugs(system: System) -> Sequence[Bug]:

@@ -1,0 +1,16 @@
+"""Descriptions in `splitbrain list` keep the spelling of product names."""
+
+from __future__ import annotations
+
+from splitbrain import catalog
+from splitbrain.commands.listing import listing
+
+
+def test_product_names_keep_their_capitals() -> None:
+    first_words = {
+        row[0]: row[1].split()[0].rstrip(":,") for row in listing("systems", catalog.builtin())
+    }
+    names = ("postgres", "mariadb", "rabbitmq", "zookeeper", "redis", "etcd", "minitikv")
+    assert [first_words[name] for name in names] == [
+        "PostgreSQL", "MariaDB", "RabbitMQ", "ZooKeeper", "Redis", "etcd", "the",
+    ]  # fmt: skip
