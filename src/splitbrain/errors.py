@@ -13,6 +13,7 @@
     │   ├── NodeFailed                a node did not start: the end of its log
     │   └── HostError                 a port taken, a full disk, no permission
     └── HarnessError        (exit 4)  the harness or a plug-in broke its contract
+        └── ReplyTooDeep    (exit 2)  a client or node program printed JSON that is nested too deeply
 
     Definite                          raised by a client: the operation certainly did not happen
     └── Undecodable                   and the stored data that it returned is not a value: an anomaly
@@ -187,6 +188,12 @@ class HostError(CannotError):
 
 class HarnessError(SplitbrainError):
     """The harness or a plug-in broke its contract; the history so far is kept."""
+
+
+class ReplyTooDeep(HarnessError):
+    """A program's JSON is nested too deeply.  The run ends, with the exit code of malformed input."""
+
+    exit_code = 2
 
 
 class _Untold:

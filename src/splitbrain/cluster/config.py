@@ -22,6 +22,7 @@ import msgspec
 
 from splitbrain.cluster.raft.types import ASSERTIONS, RaftConfig
 from splitbrain.errors import RequestError, UnknownName
+from splitbrain.nesting import decode_record
 
 LEASE_MARGIN = 1.1
 """A follower must refuse to vote for a tenth longer than the lease, whatever the clocks do."""
@@ -246,7 +247,7 @@ class StoreConfig(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
     @classmethod
     def from_json(cls, data: bytes) -> StoreConfig:
         try:
-            return msgspec.json.decode(data, type=cls)
+            return decode_record(data, cls)
         except (msgspec.DecodeError, msgspec.ValidationError) as error:
             raise RequestError(f"store configuration: {error}; see StoreConfig") from error
 

@@ -57,6 +57,7 @@ from splitbrain.env.control import ControlServer
 from splitbrain.env.control_verbs import Verbs
 from splitbrain.env.real import RealEnv, crash, reuse_large_blocks
 from splitbrain.errors import RequestError, SplitbrainError
+from splitbrain.nesting import decode_record
 
 EXIT_MALFORMED = 2
 EXIT_DISK = 74
@@ -90,7 +91,7 @@ class NodeConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
             RequestError: it is malformed; the message says where.
         """
         try:
-            config = msgspec.json.decode(data, type=cls)
+            config = decode_record(data, cls)
         except (msgspec.MsgspecError, SplitbrainError) as error:
             raise RequestError(f"malformed configuration: {error}") from error
         role_config = config.store or config.pd

@@ -19,6 +19,7 @@ from splitbrain.errors import RequestError
 from splitbrain.history.edn_ops import MARK
 from splitbrain.history.history import History, freeze
 from splitbrain.history.op import NEMESIS, Op
+from splitbrain.nesting import NestedTooDeeply, check_json_depth
 
 HARNESS: Final = frozenset({REPLICAS, "dump", "phase", "probes"})
 """The harness's own operations."""
@@ -70,6 +71,10 @@ def _find_key(history: History, key: str) -> Any:
     keys = {
         freeze(op.key): None for op in history if op.key is not None and op.process != NEMESIS
     }
+    try:
+        check_json_depth(key)
+    except NestedTooDeeply as error:
+        raise RequestError(f"--key: {error}") from None
     with contextlib.suppress(ValueError):
         if (parsed := freeze(json.loads(key))) in keys:
             return parsed

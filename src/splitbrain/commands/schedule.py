@@ -50,6 +50,7 @@ from splitbrain.nemesis.faults.partition import (
     explicit_cut,
 )
 from splitbrain.nemesis.moments import MOMENT_PARAMETERS, can_strike, moments, names_of
+from splitbrain.nesting import limit_depth, refuse_deep_nesting
 from splitbrain.results.runs import read_spec
 
 
@@ -192,11 +193,13 @@ def _read_file(path: Path) -> Schedule:
     faults = []
     has_lines = True
     try:
-        for number, (line, value) in enumerate(entries(read_utf8(path), path), start=1):
-            has_lines = line is not None
-            faults.append(
-                Entry(fault=_fault(value, path, line, number), position=line or number)
-            )
+        with refuse_deep_nesting(path):
+            values = limit_depth(entries(read_utf8(path), path), path)
+            for number, (line, value) in enumerate(values, start=1):
+                has_lines = line is not None
+                faults.append(
+                    Entry(fault=_fault(value, path, line, number), position=line or number)
+                )
     except MalformedFile as error:
         if error.problem.startswith(("not a scheduled", "cannot")):
             raise

@@ -33,6 +33,7 @@ from splitbrain.history.history import History
 from splitbrain.history.jsonl import read_history
 from splitbrain.history.op import NEMESIS
 from splitbrain.history.text import read_utf8
+from splitbrain.nesting import limit_depth, refuse_deep_nesting
 from splitbrain.results.runs import read_spec
 
 _COLUMNS = ("time", "worker", "f", "key", "value", "index")
@@ -95,7 +96,8 @@ def find_operations(
 def _read(path: Path) -> list[NumberedOperation]:
     if path.name == "spec.json":
         return [(operation, None) for operation in read_spec(path).operations]
-    values = list(entries(read_utf8(path), path))
+    with refuse_deep_nesting(path):
+        values = list(limit_depth(entries(read_utf8(path), path), path))
     if values and isinstance(values[0][1], Mapping) and "type" in values[0][1]:
         history, _ = read_history(path)
         spec_path = path.with_name("spec.json")

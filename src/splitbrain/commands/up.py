@@ -43,6 +43,7 @@ from splitbrain.data_access.serving import ServerOptions, serving
 from splitbrain.env.random import Random
 from splitbrain.env.real import RealPacer
 from splitbrain.errors import CannotError, HostError, NodeFailed, RequestError, Unsupported
+from splitbrain.nesting import decode_record
 from splitbrain.substrates.heal import heal
 from splitbrain.substrates.journal import FileJournal
 from splitbrain.substrates.local import LocalSubstrate
@@ -322,7 +323,7 @@ def _check_shape(path: Path, shape: Shape) -> None:
         path.write_bytes(msgspec.json.encode(shape) + b"\n")
         return
     try:
-        stored_shape = msgspec.json.decode(path.read_bytes(), type=Shape)
+        stored_shape = decode_record(path.read_bytes(), Shape)
     except msgspec.MsgspecError as error:
         raise RequestError(
             f"{path}: {error}; remove that directory, or choose another"

@@ -15,6 +15,7 @@ import msgspec
 from splitbrain.contracts.toml_lines import line_index, line_of
 from splitbrain.errors import MalformedFile, RequestError
 from splitbrain.history.text import read_text
+from splitbrain.nesting import decode_record
 from splitbrain.reconcile.spec import ClusterSpec, InvalidSpec, check_change
 from splitbrain.reconcile.state import ClusterState
 
@@ -47,7 +48,7 @@ def read_record(directory: Path) -> Record | None:
     """The record of the cluster in the directory; None: it holds none."""
     path = directory / "cluster.json"
     try:
-        return msgspec.json.decode(path.read_bytes(), type=Record)
+        return decode_record(path.read_bytes(), Record)
     except FileNotFoundError:
         return None
     except (OSError, msgspec.MsgspecError) as error:
@@ -63,7 +64,7 @@ def read_state(directory: Path | None) -> ClusterState:
     if directory is not None:
         with contextlib.suppress(OSError, msgspec.MsgspecError):
             data = (directory / "state.json").read_bytes()
-            return msgspec.json.decode(data, type=ClusterState)
+            return decode_record(data, ClusterState)
     return ClusterState()
 
 

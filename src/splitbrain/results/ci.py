@@ -18,6 +18,8 @@ from pathlib import Path
 
 import msgspec
 
+from splitbrain.nesting import decode_record
+
 FILE = "ci.json"
 _COMMIT = re.compile(r"[0-9a-fA-F]{7,64}")
 _URL = re.compile(r"https?://[!-~]+")
@@ -66,6 +68,6 @@ def ci_job(environment: Mapping[str, str]) -> CiJob | None:
 def read_ci_job(directory: Path) -> CiJob | None:
     """The job that made a run directory; None if none did, or its file cannot be read."""
     try:
-        return msgspec.json.decode((directory / FILE).read_bytes(), type=CiJob)
+        return decode_record((directory / FILE).read_bytes(), CiJob)
     except (OSError, msgspec.MsgspecError):
         return None

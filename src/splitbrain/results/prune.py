@@ -31,6 +31,7 @@ import msgspec
 
 from splitbrain.checkers.verdict import Verdict
 from splitbrain.errors import MalformedFile, NewerStore
+from splitbrain.nesting import decode_record
 from splitbrain.results.drill.record import DrillRecord
 from splitbrain.results.experiment.record import EXPERIMENTS, ExperimentRecord
 from splitbrain.results.runs import began_s, is_run, read_spec
@@ -263,8 +264,8 @@ _COLLECTIONS: Mapping[str, _Inspect] = {
 
 def _decode(path: Path, kind: type[_T]) -> _T:
     try:
-        return msgspec.json.decode(path.read_bytes(), type=kind)
-    except (OSError, msgspec.MsgspecError, UnicodeDecodeError) as error:
+        return decode_record(path.read_bytes(), kind)
+    except (OSError, msgspec.MsgspecError) as error:
         raise _Untouchable(f"its {path.name} cannot be read") from error
 
 

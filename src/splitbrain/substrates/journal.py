@@ -34,6 +34,7 @@ from typing import Any
 import msgspec
 
 from splitbrain.errors import HostError, NewerStore
+from splitbrain.nesting import decode_record
 from splitbrain.substrates.tools import procfs
 
 FAIL_AT = "SPLITBRAIN_FAIL_AT_JOURNAL"
@@ -107,7 +108,7 @@ def read_link(path: str) -> RunLink:
         msgspec.MsgspecError: it is not a link.
         NewerStore: a newer version wrote it.
     """
-    link = msgspec.json.decode(Path(path).read_bytes(), type=RunLink)
+    link = decode_record(Path(path).read_bytes(), RunLink)
     if link.format > LINK_FORMAT:
         raise NewerStore(
             f"{path}: format {link.format}, newer than this splitbrain; upgrade it"
@@ -124,7 +125,7 @@ def read_acts(path: str) -> dict[int, Act]:
     acts: dict[int, Act] = {}
     for line in data.split(b"\n"):
         with contextlib.suppress(msgspec.MsgspecError, KeyError, TypeError):
-            _add_record(acts, msgspec.json.decode(line))
+            _add_record(acts, decode_record(line, dict))
     return acts
 
 

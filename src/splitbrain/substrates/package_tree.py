@@ -48,6 +48,7 @@ NODE = (
     "errors.py",
     "moved_modules.py",
     "moved_names.py",
+    "nesting.py",
     "substrates/__init__.py",
     *AGENT,
 )

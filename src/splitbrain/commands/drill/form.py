@@ -51,6 +51,7 @@ from splitbrain.contracts.settings import DEFAULTS, SETTINGS, Amount, StrTuple, 
 from splitbrain.contracts.toml_lines import TomlPath, line_index, line_of
 from splitbrain.errors import RequestError, UnknownName
 from splitbrain.history.text import read_text
+from splitbrain.nesting import parse_toml
 from splitbrain.results.drill.record import Expect
 
 SEEDS_MAX = 100_000
@@ -183,7 +184,7 @@ def read_toml(path: Path) -> tuple[dict[str, Any], dict[TomlPath, int]]:
     """The values and lines of a file; raises as ``read_form`` does."""
     text = read_text(path)
     try:
-        return tomllib.loads(text), line_index(text)
+        return parse_toml(text, path), line_index(text)
     except tomllib.TOMLDecodeError as error:
         raise MalformedDrill(path, [_syntax(str(error), text)]) from error
 

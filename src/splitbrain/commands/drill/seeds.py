@@ -25,6 +25,7 @@ import msgspec
 from splitbrain.contracts.toml_lines import line_index, line_of
 from splitbrain.errors import HostError, MalformedFile
 from splitbrain.history.text import read_text
+from splitbrain.nesting import parse_toml
 from splitbrain.results.runs import locked, write_bytes
 
 PASSES_TO_FORGET = 5
@@ -82,7 +83,7 @@ def read_seeds(path: Path) -> Entries:
         return {}
     text = read_text(path)
     try:
-        raw = tomllib.loads(text)
+        raw = parse_toml(text, path)
     except tomllib.TOMLDecodeError as error:
         match = re.search(r"at line (\d+)", str(error))
         line = int(match[1]) if match else None

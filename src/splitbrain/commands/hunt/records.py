@@ -17,6 +17,7 @@ import msgspec
 
 from splitbrain.commands.hunt.findings import Knowledge
 from splitbrain.errors import HostError, MalformedFile, NewerStore
+from splitbrain.nesting import decode_record
 from splitbrain.results.runs import locked, write_bytes
 
 FORMAT = 1
@@ -51,7 +52,7 @@ class Records:
         except OSError as error:
             raise HostError(f"cannot read {self.file}: {error.strerror}") from error
         try:
-            raw = msgspec.json.decode(data, type=dict[str, Any])
+            raw = decode_record(data, dict[str, Any])
             format_ = msgspec.convert(raw.get("format"), int)
             if format_ > FORMAT:
                 raise NewerStore(
@@ -59,7 +60,7 @@ class Records:
                     f"up to {FORMAT}); upgrade splitbrain, or give another --directory"
                 )
             return msgspec.convert(raw, Knowledge)
-        except (msgspec.MsgspecError, UnicodeDecodeError) as error:
+        except msgspec.MsgspecError as error:
             problem = f"not a record of hunts: {error}; mend it, or give another --directory"
             raise MalformedFile(self.file, None, problem) from error
 

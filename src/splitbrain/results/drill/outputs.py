@@ -21,6 +21,7 @@ from typing import Any
 import msgspec
 
 from splitbrain.errors import HostError, MalformedFile
+from splitbrain.nesting import decode_record
 from splitbrain.results.drill.index import EarlierDrill, index_page
 from splitbrain.results.drill.junit import junit
 from splitbrain.results.drill.record import DrillRecord
@@ -94,10 +95,10 @@ def read_drill_record(directory: Path) -> DrillRecord:
     """
     path = directory / "drill.json"
     try:
-        return msgspec.json.decode(path.read_bytes(), type=DrillRecord)
+        return decode_record(path.read_bytes(), DrillRecord)
     except OSError as error:
         raise MalformedFile(path, None, f"no drill's directory: {error.strerror}") from error
-    except (msgspec.MsgspecError, UnicodeDecodeError) as error:
+    except msgspec.MsgspecError as error:
         raise MalformedFile(path, None, f"not a drill's record: {error}") from error
 
 

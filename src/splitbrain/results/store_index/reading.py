@@ -15,6 +15,7 @@ import msgspec
 
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import MalformedFile, NewerStore
+from splitbrain.nesting import decode_record
 from splitbrain.results.ci import FILE as CI_FILE
 from splitbrain.results.ci import read_ci_job
 from splitbrain.results.drill.cases import headline, is_in_shard, outcome
@@ -63,10 +64,10 @@ class _Unreadable(Exception):
 
 def _decode(path: Path, kind: type[_T]) -> _T:
     try:
-        return msgspec.json.decode(path.read_bytes(), type=kind)
+        return decode_record(path.read_bytes(), kind)
     except OSError as error:
         raise _Unreadable(f"{path.name} cannot be read: {error.strerror}") from error
-    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
+    except msgspec.MsgspecError as error:
         raise _Unreadable(f"{path.name} is malformed: {error}") from error
 
 
@@ -181,7 +182,7 @@ def _last_time_s(history: Path) -> float:
         with history.open("rb") as file:
             file.seek(max(0, os.fstat(file.fileno()).st_size - _TAIL_BYTES))
             last_line = file.read().rpartition(b"\n")[0].rpartition(b"\n")[2]
-        return msgspec.json.decode(last_line, type=_Event).time_ns / 1e9
+        return decode_record(last_line, _Event).time_ns / 1e9
     except (OSError, msgspec.MsgspecError):
         return 0.0
 

@@ -1,0 +1,154 @@
+"""Parses JSON and TOML from outside, with a limit on how deeply values are nested.
+
+Parsers are recursive, and so is the code that later compares, copies or prints a value.  Catching the
+parser's RecursionError is therefore not enough: a value that just fits would fail in a later step.  The
+depth of a text is measured before it is parsed, in linear time.
+
+    >>> decode_json('{"a": ["[[["]}')
+    {'a': ['[[[']}
+    >>> decode_json("[" * 1000 + "]" * 1000)
+    Traceback (most recent call last):
+    ...
+    splitbrain.nesting.NestedTooDeeply: a value is nested too deeply (more than 200 levels)
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+import tomllib
+from collections.abc import Iterable, Iterator
+from itertools import accumulate
+from typing import Any, Final, TypeVar, overload
+
+import msgspec
+
+from splitbrain.errors import MalformedFile
+
+_T = TypeVar("_T")
+
+DEPTH_MAX: Final = 200
+"""The limit for files, options and replies that users and their programs write."""
+_RECORD_DEPTH_MAX: Final = DEPTH_MAX + 20
+"""The limit for files that splitbrain writes, which contain users' values a few levels down."""
+
+_NOT_STRUCTURE: Final = bytes(set(range(256)) - set(b'"[]{}'))
+_STEPS: Final = {**dict.fromkeys(b"[{", 1), **dict.fromkeys(b"]}", -1)}
+_TOML_TOKEN: Final = re.compile(
+    r"""
+    \#[^\n]*
+  | \"{3} (?:\\.|[^\\])*? (?:\"{3,5}|\\?\Z) | '{3} .*? (?:'{3,5}|\Z)
+  | \" (?:\\.|[^\"\\\n])* \"? | ' [^'\n]* '?
+  | (?P<mark>[][{}.,=\n])
+    """,
+    re.VERBOSE | re.DOTALL,
+)
+"""Comments, strings and punctuation.  An unclosed string also matches, so nothing is scanned twice."""
+
+
+class NestedTooDeeply(msgspec.DecodeError, ValueError):
+    """A value exceeds the limit.  Handlers for malformed JSON also catch this error."""
+
+    def __init__(self, limit: int = DEPTH_MAX) -> None:
+        super().__init__(f"a value is nested too deeply (more than {limit} levels)")
+
+
+def check_json_depth(text: bytes | str, limit: int = DEPTH_MAX) -> None:
+    """Raise NestedTooDeeply if a JSON text exceeds the limit; the text may be malformed."""
+    if len(text) <= limit:
+        return
+    data = text.encode(errors="replace") if isinstance(text, str) else bytes(text)
+    if data.count(b"[") + data.count(b"{") <= limit:
+        return
+    structure = data.replace(b"\\\\", b"").replace(b'\\"', b"").translate(None, _NOT_STRUCTURE)
+    brackets = b"".join(structure.replace(b'""', b"").split(b'"')[::2])
+    if max(accumulate(map(_STEPS.__getitem__, brackets)), default=0) > limit:
+        raise NestedTooDeeply(limit)
+
+
+@overload
+def decode_json(text: bytes | str, kind: type[_T], *, limit: int = DEPTH_MAX) -> _T: ...
+@overload
+def decode_json(text: bytes | str, *, limit: int = DEPTH_MAX) -> Any: ...
+def decode_json(text: bytes | str, kind: Any = Any, *, limit: int = DEPTH_MAX) -> Any:
+    """The value of a JSON text, converted to the type ``kind``.
+
+    Raises:
+        msgspec.DecodeError: the text is malformed, is not UTF-8, or is nested too deeply.
+    """
+    check_json_depth(text, limit)
+    try:
+        return msgspec.json.decode(text, type=kind)
+    except UnicodeError as error:
+        raise msgspec.DecodeError(f"a string is not UTF-8: {error}") from error
+
+
+def decode_record(data: bytes, kind: type[_T]) -> _T:
+    """Like ``decode_json``, for a file that splitbrain wrote, such as spec.json."""
+    return decode_json(data, kind, limit=_RECORD_DEPTH_MAX)
+
+
+def parse_toml(text: str, path: object) -> dict[str, Any]:
+    """The values of a TOML text; ``path`` is for messages.
+
+    Raises:
+        tomllib.TOMLDecodeError: the text is not TOML.
+        MalformedFile: a value is nested too deeply, or a number has too many digits.
+    """
+    # Each part of a dotted key is a level, and tomllib needs quadratic memory for such a key.
+    brackets = dots = 0
+    for token in _TOML_TOKEN.finditer(text):
+        if mark := token["mark"]:
+            brackets += _STEPS.get(ord(mark), 0)
+            dots = dots + 1 if mark == "." else 0
+            if max(brackets, dots) > DEPTH_MAX:
+                line = text.count("\n", 0, token.start()) + 1
+                raise MalformedFile(path, line, str(NestedTooDeeply()))
+    try:
+        values = tomllib.loads(text)
+    except tomllib.TOMLDecodeError:
+        raise
+    except ValueError as error:  # from int()
+        raise MalformedFile(path, None, "a number has too many digits") from error
+    _check_value(values, path, None)  # headers, dotted keys and brackets add up
+    return values
+
+
+def limit_depth(
+    entries: Iterable[tuple[int | None, Any]], path: str | os.PathLike[str]
+) -> Iterator[tuple[int | None, Any]]:
+    """Pass on the parsed values of a file, each with its line.
+
+    Raises:
+        MalformedFile: a value is nested too deeply.
+    """
+    for line, value in entries:
+        _check_value(value, path, line)
+        yield line, value
+
+
+def _check_value(value: Any, path: object, line: int | None) -> None:
+    level = [value]
+    for _ in range(DEPTH_MAX + 1):
+        containers = [item for item in level if isinstance(item, dict | list)]
+        if not containers:
+            return
+        level = [
+            item
+            for container in containers
+            for item in (container.values() if isinstance(container, dict) else container)
+        ]
+    raise MalformedFile(path, line, str(NestedTooDeeply()))
+
+
+@contextlib.contextmanager
+def refuse_deep_nesting(path: str | os.PathLike[str]) -> Iterator[None]:
+    """Report a RecursionError as an error in the file, for readers that cannot measure it first."""
+    try:
+        yield
+    except RecursionError:
+        problem = (
+            "has a value that is nested too deeply; at most a few hundred levels are possible"
+        )
+        raise MalformedFile(path, None, problem) from None
