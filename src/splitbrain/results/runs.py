@@ -33,6 +33,7 @@ from splitbrain.errors import HostError, MalformedFile, NewerStore
 from splitbrain.history.history import History
 from splitbrain.history.jsonl import JsonlWriter, read_history
 from splitbrain.history.op import NEMESIS, Op
+from splitbrain.nesting import NestedTooDeeply, decode_record, refuse_deep_nesting
 from splitbrain.results.ci import FILE as CI_FILE
 from splitbrain.results.ci import CiJob, read_ci_job
 from splitbrain.results.run_result import RunResult
@@ -281,7 +282,8 @@ def read_run(path: Path) -> StoredRun:
     notes: list[str] = []
     history_path = path / "history.jsonl"
     if history_path.exists():
-        history, history_notes = read_history(history_path)
+        with refuse_deep_nesting(history_path):
+            history, history_notes = read_history(history_path)
         notes.extend(history_notes)
     else:
         history = History(())
@@ -311,13 +313,13 @@ def read_spec(path: Path) -> TestSpec:
     except OSError as error:
         raise MalformedFile(path, None, f"not a run directory: {error.strerror}") from error
     try:
-        raw = msgspec.json.decode(data, type=dict[str, Any])
+        raw = decode_record(data, dict[str, Any])
         if int(raw.get("format", FORMAT)) > FORMAT:
             raise NewerStore(
                 f"{path.parent}: written by a newer splitbrain (format {raw['format']}, this one "
                 f"reads up to {FORMAT}); upgrade splitbrain to read it"
             )
-        return msgspec.json.decode(data, type=TestSpec)
+        return decode_record(data, TestSpec)
     except (msgspec.MsgspecError, ValueError, TypeError) as error:
         raise MalformedFile(path, None, f"not a test's spec: {error}") from error
 
@@ -329,11 +331,10 @@ def _read_lines(path: Path, kind: Any, notes: list[str]) -> list[Any]:
     complete_lines = data[: data.rfind(b"\n") + 1]
     if len(complete_lines) < len(data):
         notes.append(f"{path}: the last line has no newline and was dropped")
-    decoder = msgspec.json.Decoder(kind)
     records = []
     for number, line in enumerate(complete_lines.splitlines(), start=1):
         try:
-            records.append(decoder.decode(line))
+            records.append(decode_record(line, kind))
         except msgspec.MsgspecError as error:
             raise MalformedFile(path, number, str(error)) from error
     return records
@@ -355,7 +356,9 @@ def _read_result(path: Path, notes: list[str]) -> RunResult | None:
     if not path.exists():
         return None
     try:
-        return msgspec.json.decode(path.read_bytes(), type=RunResult)
+        return decode_record(path.read_bytes(), RunResult)
+    except NestedTooDeeply as error:
+        raise MalformedFile(path, None, str(error)) from error
     except msgspec.MsgspecError as error:
         notes.append(f"{path} cannot be read and is passed over: {error}")
         return None

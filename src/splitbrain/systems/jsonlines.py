@@ -16,7 +16,8 @@ from typing import Any, Final
 
 import msgspec
 
-from splitbrain.errors import UNTOLD, Definite, HarnessError, Undetermined
+from splitbrain.errors import UNTOLD, Definite, HarnessError, ReplyTooDeep, Undetermined
+from splitbrain.nesting import NestedTooDeeply, decode_json
 
 __all__ = [
     "Ask",
@@ -89,9 +90,12 @@ def decode(line: bytes) -> Message:
 
     Raises:
         NotAMessage: it is not a message.
+        ReplyTooDeep: a value in it is nested too deeply.
     """
     try:
-        message = _DECODER.decode(line)
+        message = decode_json(line, Message)
+    except NestedTooDeeply as error:
+        raise ReplyTooDeep(f"the program's reply is rejected: {error}") from None
     except msgspec.DecodeError as error:
         raise _refusal(line, str(error)) from None
     if not isinstance(message.body.get("type"), str):
@@ -101,9 +105,6 @@ def decode(line: bytes) -> Message:
         if number is not None and type(number) is not int:
             raise _refusal(line, f'"{name}" is no whole number')
     return message
-
-
-_DECODER: Final = msgspec.json.Decoder(Message)
 
 
 def _refusal(line: bytes, problem: str) -> NotAMessage:

@@ -7,6 +7,7 @@ from typing import Any
 import msgspec
 
 from splitbrain.errors import Undecodable
+from splitbrain.nesting import decode_json
 
 __all__ = ["decoded", "encoded"]
 
@@ -27,6 +28,6 @@ def decoded(data: Any, key: str) -> Any:
         Undecodable: it is not a value that the test can have written.
     """
     try:
-        return None if data is None else msgspec.json.decode(data)
-    except (msgspec.DecodeError, UnicodeDecodeError):
+        return None if data is None else decode_json(data)
+    except msgspec.DecodeError:
         raise Undecodable(data, key=key) from None

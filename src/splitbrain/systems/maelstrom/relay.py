@@ -215,9 +215,11 @@ class Relay:
                     continue
                 try:
                     message = parse_message(line)
-                except ValueError as error:
+                except (ValueError, RecursionError) as error:
+                    too_deep = isinstance(error, RecursionError)
+                    reason = "a value in it is nested too deeply" if too_deep else error
                     await self._report_protocol_error(
-                        f"it printed {_excerpt(line)!r}, and {error}"
+                        f"it printed {_excerpt(line)!r}, and {reason}", too_deep=too_deep
                     )
                     program.kill()
                     return BROKEN
@@ -286,10 +288,10 @@ class Relay:
         else:
             send()
 
-    async def _report_protocol_error(self, problem: str) -> None:
+    async def _report_protocol_error(self, problem: str, *, too_deep: bool = False) -> None:
         """Report to the log and to the test that the program broke the protocol."""
         _log(f"the program broke the protocol: {problem}")
-        self._report({"broken": problem})
+        self._report({"broken": problem, "too_deep": too_deep})
         if self._test_writer is not None:
             with contextlib.suppress(OSError):
                 await self._test_writer.drain()

@@ -15,7 +15,8 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.errors import Definite, HarnessError, Undetermined
+from splitbrain.errors import Definite, HarnessError, ReplyTooDeep, Undetermined
+from splitbrain.nesting import NestedTooDeeply, decode_json
 from splitbrain.systems.maelstrom.services import Body, Service
 
 _RECONNECT_S = 0.05
@@ -53,6 +54,7 @@ class Switchboard:
         self._services = services
         self._pending_replies: dict[tuple[str, int], asyncio.Future[Body]] = {}
         self._numbers = itertools.count(1)
+        self._error_type = HarnessError
         self._protocol_error = ""
         """How a program broke the protocol."""
         self._tasks = [
@@ -73,7 +75,7 @@ class Switchboard:
     def check(self) -> None:
         """Raise HarnessError if a program broke the protocol."""
         if self._protocol_error:
-            raise HarnessError(self._protocol_error)
+            raise self._error_type(self._protocol_error)
 
     async def ready(self, node: str) -> None:
         """Wait until the node's program has answered ``init``."""
@@ -133,7 +135,7 @@ class Switchboard:
                 try:
                     writer.write(b"ours\n")
                     while line := await reader.readline():
-                        self._receive(node, connection, writer, msgspec.json.decode(line))
+                        self._receive(node, connection, writer, _decode(line))
                 except msgspec.DecodeError:
                     pass  # torn by a cut or a kill
                 finally:
@@ -164,10 +166,11 @@ class Switchboard:
         ):
             connection.counts.set_result(message["counts"])
         elif "broken" in message:
+            self._error_type = ReplyTooDeep if message.get("too_deep") else HarnessError
             self._protocol_error = f"node {node}: {message['broken']}; see docs/maelstrom.md"
             for reply in self._pending_replies.values():
                 if not reply.done():
-                    reply.set_exception(HarnessError(self._protocol_error))
+                    reply.set_exception(self._error_type(self._protocol_error))
 
     def _deliver(
         self, node: str, writer: asyncio.StreamWriter, message: Mapping[str, Any]
@@ -181,6 +184,14 @@ class Switchboard:
         pending_reply = self._pending_replies.get((dest, body.get("in_reply_to")))
         if pending_reply is not None and not pending_reply.done():
             pending_reply.set_result({"type": "", **body})
+
+
+def _decode(line: bytes) -> Any:
+    """The message of a relay.  One that is nested too deeply becomes a protocol error."""
+    try:
+        return decode_json(line)
+    except NestedTooDeeply as error:
+        return {"broken": f"it printed a message in which {error}", "too_deep": True}
 
 
 def _send(writer: asyncio.StreamWriter, source: str, dest: str, body: Body) -> None:
