@@ -200,9 +200,7 @@ def make_checker(catalog: Catalog, model: str, model_options: Mapping[str, Any])
         UnknownName: no model of that name.
         RequestError: an option that means nothing to this model.
     """
-    if model not in catalog.models:
-        raise UnknownName("model", model, catalog.models, loaded=catalog.loaded)
-    parameters = inspect.signature(catalog.models[model]).parameters
+    parameters = _parameters(catalog, model)
     if "nil_reads" not in parameters:
         model_options = {
             name: value for name, value in model_options.items() if name != "nil_reads"
@@ -212,6 +210,24 @@ def make_checker(catalog: Catalog, model: str, model_options: Mapping[str, Any])
             raise RequestError(f"--{option} means nothing to --model {model}; leave it out")
     checker: Checker = catalog.models[model](**model_options)
     return checker
+
+
+def applicable_options(
+    catalog: Catalog, model: str, defaults: Mapping[str, Any]
+) -> dict[str, Any]:
+    """The defaults of a file format that a model has an option for.
+
+    Raises:
+        UnknownName: no model of that name.
+    """
+    parameters = _parameters(catalog, model)
+    return {name: value for name, value in defaults.items() if name in parameters}
+
+
+def _parameters(catalog: Catalog, model: str) -> Mapping[str, inspect.Parameter]:
+    if model not in catalog.models:
+        raise UnknownName("model", model, catalog.models, loaded=catalog.loaded)
+    return inspect.signature(catalog.models[model]).parameters
 
 
 def _unless_vacuous(result: Result, history: History) -> Result:

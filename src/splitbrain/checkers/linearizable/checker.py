@@ -53,6 +53,7 @@ from splitbrain.checkers.linearizable.zones import check_zones, zones_apply
 from splitbrain.checkers.result_text import show, total_stats
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Anomaly
 from splitbrain.errors import RequestError, UnknownName
+from splitbrain.history.contradictions import with_refused_cas
 from splitbrain.history.history import History
 
 SEARCHES: Final[Mapping[str, Callable[..., Outcome]]] = {
@@ -186,6 +187,14 @@ class LinearizableChecker:
         )
         result.remember(keys.parts, self.model, partial(decide, engine=engine))
         return result
+
+    def decide_instants(self, history: History, budget: Budget) -> tuple[str, Any]:
+        """Whether some order of simultaneous events explains a file; see ``coarse_clocks``."""
+        from splitbrain.checkers.linearizable.coarse_clocks import (
+            decide_instants,
+        )  # loads numpy
+
+        return decide_instants(with_refused_cas(history), self.model, budget)
 
 
 def _anomalies(keys: _Keys, model: Model, budget: Budget) -> tuple[Anomaly, ...]:
