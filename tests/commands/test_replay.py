@@ -57,3 +57,17 @@ def test_half_a_run_is_compared_as_far_as_it_goes(copy, tmp_path):
     path.write_bytes(b"")
     with pytest.raises(RequestError, match="ended before its first operation"):
         replay(copy, CATALOG, tmp_path)
+
+
+def test_a_run_with_power_loss_and_no_recovery_is_the_same_again(tmp_path):
+    spec = TestSpec(
+        workload="register",
+        substrate="sim",
+        nemesis=("power",),
+        nemesis_interval_s=1,
+        time_limit_s=4,
+        seed=1,
+        options={"recovery-seconds": 0},
+    )
+    directory = run_spec(spec, CATALOG, tmp_path).directory
+    assert replay(directory, CATALOG, tmp_path).outcome == "same"

@@ -18,8 +18,6 @@ from splitbrain.checkers.verdict import Result
 from splitbrain.commands.judge import judge_run
 from splitbrain.contracts.journal import NullJournal
 from splitbrain.contracts.spec import ScheduledFault, TestSpec
-from splitbrain.contracts.testbed import RunInfo
-from splitbrain.env.random import Random
 from splitbrain.errors import Unsupported
 from splitbrain.harness.driver import run_test
 from splitbrain.history.history import History
@@ -88,15 +86,8 @@ def run_in_memory(spec: TestSpec, catalog: Catalog, budget: Budget | None = None
         raise Unsupported(f"a test on {spec.substrate} leaves files: only sim runs in memory")
     test = resolve(spec, catalog)
     recorder = _Recorder()
-    info = RunInfo(
-        spec=test.spec,
-        directory=None,
-        label="splitbrain-memory",
-        random=Random(test.spec.seed),
-        journal=NullJournal(),
-        events=recorder.event,
-        ports=tuple(test.system.ports),
-        needs=test.system.needs,
+    info = test.run_info(
+        directory=None, label="splitbrain-memory", journal=NullJournal(), events=recorder.event
     )
     outcome = test.substrate.run(lambda: run_test(test, info, recorder))
     lines = b"\n".join([*recorder.lines, b""])

@@ -32,12 +32,9 @@ from splitbrain.commands.signals import Signals
 from splitbrain.commands.specify import rerun_command
 from splitbrain.commands.stop_on_anomaly import StopOnAnomaly, register_of
 from splitbrain.commands.triggers import try_faults
-from splitbrain.contracts.fault import DISK_FAULTS, Fault
 from splitbrain.contracts.journal import Journal, NullJournal
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.test import Test
-from splitbrain.contracts.testbed import RunInfo
-from splitbrain.env.random import Random
 from splitbrain.errors import BadOperation, CannotError, HarnessError
 from splitbrain.harness.driver import RunOutcome, run_test
 from splitbrain.results.ci import ci_job
@@ -217,18 +214,8 @@ def _run_test(
     journal: Journal,
     stopper: StopOnAnomaly | None,
 ) -> RunOutcome:
-    faults = {*test.spec.nemesis, *(fault.f.partition("-")[2] for fault in test.spec.schedule)}
-    run_info = RunInfo(
-        spec=test.spec,
-        directory=str(directory.absolute()),
-        label=label,
-        random=Random(test.spec.seed),
-        journal=journal,
-        events=recorder.event,
-        power=Fault.POWER in faults,
-        disk_faults=not DISK_FAULTS.isdisjoint(faults),
-        ports=tuple(test.system.ports),
-        needs=test.system.needs,
+    run_info = test.run_info(
+        directory=str(directory.absolute()), label=label, journal=journal, events=recorder.event
     )
 
     # A simulation has its own time, so the user cannot mark faults in it.

@@ -7,11 +7,12 @@ from typing import Any, Protocol
 
 import msgspec
 
-from splitbrain.contracts.fault import Fault, Limit
+from splitbrain.contracts.fault import DISK_FAULTS, Fault, Limit
+from splitbrain.contracts.journal import Journal
 from splitbrain.contracts.nemesis import FaultPackage
 from splitbrain.contracts.spec import ScheduledFault, TestSpec
 from splitbrain.contracts.system import RunningSystem, System
-from splitbrain.contracts.testbed import Substrate, Testbed
+from splitbrain.contracts.testbed import EventSink, RunInfo, Substrate, Testbed
 from splitbrain.contracts.workload import Workload
 from splitbrain.env.random import Random
 from splitbrain.history.op import Op
@@ -79,6 +80,25 @@ class Test(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def client_nodes(self) -> tuple[str, ...]:
         return self.serving or self.spec.nodes
+
+    def run_info(
+        self, *, directory: str | None, label: str, journal: Journal, events: EventSink
+    ) -> RunInfo:
+        """The ``RunInfo`` of one run.  All ways to run a test use this, so that they behave alike."""
+        spec = self.spec
+        faults = {*spec.nemesis, *(fault.f.partition("-")[2] for fault in spec.schedule)}
+        return RunInfo(
+            spec=spec,
+            directory=directory,
+            label=label,
+            random=Random(spec.seed),
+            journal=journal,
+            events=events,
+            power=Fault.POWER in faults,
+            disk_faults=not DISK_FAULTS.isdisjoint(faults),
+            ports=tuple(self.system.ports),
+            needs=self.system.needs,
+        )
 
 
 class Recorder(Protocol):
