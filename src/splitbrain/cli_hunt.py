@@ -117,7 +117,11 @@ def hunt(
 
     catalogs = Catalogs()
     settings = {
-        name: value for name, value in arguments.items() if value not in (None, (), False)
+        name: value
+        for name, value in arguments.items()
+        if value is not None
+        and value is not False
+        and value != ()  # 0 is a value, but 0 == False
     }
     target = Target(workloads, settings, catalogs.of(arguments["load"]))
     request = Request(

@@ -35,6 +35,7 @@ def test_urls_say_where_and_as_whom():
         "http://hunter2",
         "redis://a:hunter2",
         "redis://a:1,hunter2/0",
+        "redis://hunter2:0",
     ],
 )
 def test_what_is_refused_is_not_shown(text):

@@ -119,7 +119,7 @@ def _parse_url(url: str, schemes: Mapping[str, int]) -> Endpoint:
         host, port = parts.hostname, parts.port
     except ValueError:
         host = port = None
-    if not host or "," in host or parts.scheme not in schemes:
+    if not host or port == 0 or "," in host or parts.scheme not in schemes:
         example = next(iter(schemes))
         others = "".join(f" or {scheme}://" for scheme in list(schemes)[1:])
         raise RequestError(

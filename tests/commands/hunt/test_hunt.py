@@ -22,6 +22,7 @@ from splitbrain.commands.hunt.tasks import Outcome, Report, Run, Shrink, perform
 from splitbrain.commands.hunt.workers import LocalWorkers, OneByOne
 from splitbrain.commands.run import Abandoned
 from splitbrain.contracts.spec import TestSpec
+from splitbrain.errors import RequestError
 from splitbrain.nemesis.faults.failpoint import FailPointFamily
 from splitbrain.results.hunts import Cause, Finding, Shrunk
 from splitbrain.systems.minitikv.garbage import GarbageCollector
@@ -280,6 +281,7 @@ def test_what_cannot_be_kept_is_said_once(tmp_path: Path) -> None:
         (("--minutes", "0"), 2, "0"),
         (("--minutes", "nan"), 2, "not a number"),
         (("--option", "kyes=3"), 2, "keys"),
+        (("--rate", "0"), 2, "--rate"),
     ],
 )
 def test_what_cannot_be_hunted_is_said_at_once(
@@ -288,6 +290,18 @@ def test_what_cannot_be_hunted_is_said_at_once(
     result = invoke("hunt", *words)
     assert (result.exit_code, message in result.output) == (code, True), result.output
     assert not (tmp_path / "store").exists()
+
+
+def test_a_hunt_on_real_nodes_keeps_a_rate_of_zero(invoke: Any, monkeypatch: Any) -> None:
+    rates = []
+
+    def record_rate(self: Hunt) -> None:
+        rates.append(self._world(Choice(1)).rate_hz)
+        raise RequestError("the test needs no run")
+
+    monkeypatch.setattr(Hunt, "run", record_rate)
+    invoke("hunt", "register", "--on", "local", "--rate", "0")
+    assert rates == [0]
 
 
 def test_two_hunts_add_up_in_any_order() -> None:

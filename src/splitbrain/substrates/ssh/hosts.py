@@ -92,8 +92,8 @@ def parse_entry(text: str, source: str) -> Entry:
     if match is None or (equals and not _NAME.fullmatch(name)) or name == "client":
         raise RequestError(f"{source}: {destination!r} is not a host; {_SYNTAX}")
     port = int(match["port"] or 0)
-    if not 0 <= port < 65536:
-        raise RequestError(f"{source}: {destination!r}: port {port} is more than 65535")
+    if match["port"] and not 0 < port < 65536:
+        raise RequestError(f"{source}: {destination!r}: port {port} is not between 1 and 65535")
     fields: dict[str, object] = {"name": name, "host": match["host"], "port": port}
     for setting in settings:
         key, value = _parse_setting(setting, source)
