@@ -56,3 +56,27 @@ def test_it_is_tested_on_keys_of_its_own(workload, invoke, tmp_path):
     assert "VALID" in result.output
     if workload == "append":
         assert (tmp_path / "left").read_text() == "0"
+
+
+STARTED = """
+class Started(sb.ProgramSystem):
+    name, client, vocabularies, timestamps = "started", Client, frozenset({"txn"}), False
+
+    def open_client(self, spec, address):
+        return Client("shop.example:1", 1.0)
+
+    def program(self, spec, node, links):
+        stand_in = (node.python, "-m", "splitbrain.skeletons.stand_in")
+        return sb.Program(name="stand-in", argv=(*stand_in, node.address, node.data_dir))
+
+SYSTEMS = {"started": Started}
+"""
+
+
+@pytest.mark.processes
+def test_a_transaction_client_needs_only_the_method_whole(invoke, tmp_path):
+    (tmp_path / "started.py").write_text(SHOP + STARTED)
+    command = "run append --load started.py --system started --nodes 3 --concurrency 2"
+    result = invoke(*command.split(), "--time-limit", 1)
+    assert result.exit_code == 0, result.output
+    assert "AttributeError" not in result.output

@@ -14,6 +14,7 @@ from splitbrain.cluster.edge.core import Answer, Batch
 from splitbrain.cluster.edge.deliver import Keys, deliver, number_key
 from splitbrain.commands.judge import judge_run
 from splitbrain.contracts.spec import TestSpec
+from splitbrain.errors import Definite
 from splitbrain.history.history import History
 from splitbrain.workloads.edge import edge
 from tests.runs import record_run
@@ -82,6 +83,18 @@ def test_a_number_outside_the_transaction_is_found(wrong: Any, kind: str) -> Non
     result = judge_spec(SHORT, wrong)
     assert result.verdict == "invalid"
     assert kind in {anomaly.kind for anomaly in result.checkers["edge"].anomalies}
+
+
+def test_the_harness_lets_a_final_read_wait_for_a_slow_delivery() -> None:
+    async def never(keys: Keys, batch: Batch) -> Answer:
+        raise Definite("unavailable")
+
+    options = {"op-timeout": 1.0, "require-recovery": True, "recovery-seconds": 5, "keys": 2}
+    result = judge_spec(
+        msgspec.structs.replace(SHORT, time_limit_s=1.0, options=options), never
+    )
+    assert result.checkers["edge"].reason == "unread"
+    assert not [p for p in result.checkers["earned"].stats["problems"] if "no-answer" in p]
 
 
 @pytest.mark.deep

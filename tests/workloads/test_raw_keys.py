@@ -303,8 +303,8 @@ def test_a_key_is_retired_after_twenty_crashed_processes() -> None:
     ("promise", "checkers"),
     [
         ("linearizable", {"linearizable"}),
-        ("bounded-staleness", {"staleness", "convergence"}),
-        ("eventual", {"staleness", "convergence"}),
+        ("bounded-staleness", {"staleness", "convergence", "durability"}),
+        ("eventual", {"staleness", "convergence", "durability"}),
     ],
 )
 def test_the_promise_chooses_what_is_judged(promise: str, checkers: set[str]) -> None:

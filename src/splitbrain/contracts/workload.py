@@ -7,6 +7,7 @@ from typing import Any, Final, Literal, Protocol, TypeVar
 
 import msgspec
 
+from splitbrain.checkers.durability.ledger import Durability
 from splitbrain.checkers.transactions.evidence import Footprint
 from splitbrain.checkers.verdict import Checker
 from splitbrain.contracts.generator import Generator
@@ -278,6 +279,9 @@ class Workload(msgspec.Struct, frozen=True, kw_only=True):
         stale: it has reads of older versions, which any replica may serve under ``read-from=stale``.
         methods: the methods of a session that its client calls, if they differ from ``METHODS``; of a
             tuple of names one is enough.
+        durability: if set, the harness repeats final reads that are missing acknowledged writes.
+        wait_s: how long an operation may wait on purpose, besides its calls to the system.  The harness
+            adds this to the time after which it ends an operation.
     """
 
     name: str
@@ -290,3 +294,5 @@ class Workload(msgspec.Struct, frozen=True, kw_only=True):
     answers: frozenset[str] = frozenset()
     stale: bool = False
     methods: tuple[str | tuple[str, ...], ...] = ()
+    durability: Durability | None = None
+    wait_s: float = 0.0

@@ -3,7 +3,8 @@
     open testbed, start system, wait until it serves, open clients, make fault packages
     main    clients run at their rate, and the nemesis injects faults, until the time limit
     heal    stops of all open faults, the packages' final generators, restarts
-    final   clients go on until each worker has had an ok; then the workload's final generator
+    final   clients go on until each worker has had an ok; then the workload's final generator;
+            then final reads that are missing acknowledged writes are repeated
     end     clients closed, crashes and probes recorded, system stopped, testbed closed
 
 Each phase begins with a nemesis event ``phase`` in the history.  The driver runs on the event loop in
@@ -21,6 +22,7 @@ from typing import Any
 import msgspec
 
 from splitbrain.checkers.bands import MARKED
+from splitbrain.checkers.durability.ledger import Ledger
 from splitbrain.checkers.earned import OVERDUE
 from splitbrain.checkers.invariants import BROKEN
 from splitbrain.contracts.generator import Generator
@@ -29,6 +31,8 @@ from splitbrain.contracts.spec import ScheduledFault
 from splitbrain.contracts.test import Recorder, Test
 from splitbrain.contracts.testbed import NodeCrash, RunInfo
 from splitbrain.errors import HarnessError, SplitbrainError
+from splitbrain.harness.catch_up import catch_up_rounds
+from splitbrain.harness.context import thread_bit
 from splitbrain.harness.generator.choice import any_of
 from splitbrain.harness.generator.lift import DONE, concat, lift
 from splitbrain.harness.generator.limits import cycle, until_ok
@@ -199,6 +203,7 @@ class _Driver:
         )
         workload = setup.test.workload
         self._mistake_detector = MistakeDetector(workload.functions, workload.answers)
+        self._ledger = None if workload.durability is None else Ledger(workload.durability)
         self._workers: dict[int, Worker] = {}
         self._concurrent_ops: dict[int, Op] = {}
         """Nemesis operations that run concurrently with others, by the number of their extra worker."""
@@ -293,7 +298,7 @@ class _Driver:
             else main_campaign.final_generator
         )
         end_ns = self._now() + round(limit_s * 1e9)
-        final_generator = main_campaign.final_generator
+        final_generator, unserved_mask = main_campaign.final_generator, 0
         if self._spec.operations:
             workers = {operation.worker for operation in self._spec.operations}
             until_served = on_threads(workers, each_thread(until_ok(repeated_work)))
@@ -311,14 +316,44 @@ class _Driver:
             ended_recovery = self._interpreter.generator
             assert isinstance(ended_recovery, Campaign)
             final_generator = ended_recovery.final_generator
-            if ended_recovery.unserved_mask and self.setup.run.power and not self.interrupted:
-                self._silent_node_logs = await self._logs_of_silent_nodes(
-                    ended_recovery.unserved_mask
-                )
+            unserved_mask = ended_recovery.unserved_mask
+            if unserved_mask and self.setup.run.power and not self.interrupted:
+                self._silent_node_logs = await self._logs_of_silent_nodes(unserved_mask)
         if self.interrupted or workload.final_generator is None:
             return
-        end_ns = self._now() + round(self.setup.recovery_s * 1e9)
-        await self._carry_out(Until(clients(limit_rate(rate, final_generator)), end_ns))
+        await self._final_operations(clients(limit_rate(rate, final_generator)))
+        await self._catch_up(rate, unserved_mask)
+
+    async def _final_operations(self, generator: Generator) -> None:
+        """Run a generator for ``recovery_s``, and again while it makes progress on unread keys."""
+        while True:
+            began_ns = self._now()
+            await self._carry_out(
+                Until(generator, began_ns + round(self.setup.recovery_s * 1e9))
+            )
+            ledger, remaining = self._ledger, self._interpreter.generator
+            if self.interrupted or ledger is None or ledger.progress_ns <= began_ns:
+                return
+            if not ledger.unread_keys():
+                return
+            assert isinstance(remaining, Until)
+            generator = remaining.generator
+
+    async def _catch_up(self, rate: float, unserved_mask: int) -> None:
+        """Repeat final reads until they contain all acknowledged writes, or stop changing."""
+        if self._ledger is None:
+            return
+        nodes = self.setup.test.client_nodes
+        workers = {
+            thread: nodes[thread % len(nodes)]
+            for thread in range(self._spec.concurrency)
+            if not unserved_mask & thread_bit(thread)
+        }
+        for pause_s, reads in catch_up_rounds(self._ledger, workers, self._now):
+            if self.interrupted:
+                return
+            await asyncio.sleep(pause_s)
+            await self._final_operations(clients(limit_rate(rate, reads)))
 
     async def _logs_of_silent_nodes(self, unserved_mask: int) -> Mapping[str, Any]:
         """The last log lines of the nodes that have not served any of their clients."""
@@ -610,6 +645,14 @@ class _Driver:
             ) from exc
         if op.process >= 0:
             self.op_counts[op.type] += 1
+        if self._ledger is not None:
+            try:
+                self._ledger.observe(op)
+            except (TypeError, LookupError, ValueError, AttributeError) as exc:
+                self._ledger = (
+                    None  # the checker meets the same malformed value, and reports it
+                )
+                self.setup.record_message(f"final reads are not repeated: {one_line(exc)}")
         if not self._flushing:
             self._flushing = True
             self._flush_timer = self._loop.call_later(_FLUSH_DELAY_S, self._flush)

@@ -112,7 +112,10 @@ class Setup:
         spec = test.spec
         election_s = test.system.election_timeout_s(spec)
         op_timeout_s = float(spec.options.get("op-timeout", 2.0 * election_s))
-        self.op_limit_ns = round((3.0 * op_timeout_s + 5.0) * 1e9)
+        system_timeout = getattr(test.system, "op_timeout_s", None)
+        if callable(system_timeout):  # the harness must not give up before the client does
+            op_timeout_s = max(op_timeout_s, system_timeout(spec))
+        self.op_limit_ns = round((3.0 * op_timeout_s + 5.0 + test.workload.wait_s) * 1e9)
         self.nemesis_limit_ns = round(_NEMESIS_TIMEOUT_S * 1e9)
         self.recovery_s = float(spec.options.get("recovery-seconds", _RECOVERY_TIMEOUT_S))
         self._election_s = election_s

@@ -59,6 +59,7 @@ REASONS = {
     "no-progress": "not all clients succeeded again after the last heal",
     "no-answer": "a client neither answered nor gave up",
     "not-recovered": "a region did not recover after the last heal",
+    "unread": "the final reads did not cover all acknowledged writes",
     "order": "indexes and times disagree on the order of events",
     "refused": "too few operations were answered while no fault was active",
     "budget": "the checker's budget ran out before it could decide",

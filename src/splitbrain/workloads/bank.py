@@ -9,6 +9,8 @@ from __future__ import annotations
 from typing import Any
 
 from splitbrain.checkers.bank import BankChecker
+from splitbrain.checkers.durability.data_types import Balance
+from splitbrain.checkers.durability.ledger import Access
 from splitbrain.contracts.option import MOST, Option
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.workload import Txn, Workload
@@ -16,10 +18,12 @@ from splitbrain.env.random import Stream
 from splitbrain.errors import Definite
 from splitbrain.history.op import Op
 from splitbrain.workloads import txn_client
+from splitbrain.workloads.durability import with_durability
 from splitbrain.workloads.keys import READ_SHARE
 from splitbrain.workloads.stored_values import of_kind
 from splitbrain.workloads.txn_client import (
     allows_lost_updates,
+    needs_durability_check,
     read,
     settings,
     steps,
@@ -84,7 +88,7 @@ def bank(spec: TestSpec) -> Workload:
     checker = BankChecker(
         accounts, opening, negative=overdraft, lawful=allows_lost_updates(option)
     )
-    return transactional(
+    workload = transactional(
         "bank",
         steps(option, transfer=transfer, read=read_all),
         spec=spec,
@@ -98,6 +102,20 @@ def bank(spec: TestSpec) -> Workload:
         checkers={"bank": checker},
         answers={"overdraft"},
     )
+    if allows_lost_updates(option) or not needs_durability_check(option):
+        return workload
+
+    def accesses(op: Op) -> list[Access]:
+        if op.f == "transfer":
+            amount = op.value["amount"]
+            return [("w", op.value["from"], -amount), ("w", op.value["to"], amount)]
+        if op.f != "read" or not op.value:
+            return []
+        # A wrong total is the bank checker's anomaly, and does not show that a transfer is lost.
+        is_balanced = sum(op.value.values()) == accounts * opening
+        return [("r", int(n), held if is_balanced else None) for n, held in op.value.items()]
+
+    return with_durability(workload, spec, Balance(opening), accesses, "account {}".format)
 
 
 WORKLOADS = {"bank": bank}

@@ -309,6 +309,7 @@ def edge(spec: TestSpec, deliver: Deliver = deliver) -> Workload:
         checkers={"edge": EdgeChecker()},
         functions=("write", "read", "restart"),
         answers=frozenset({"no-link"}),
+        wait_s=_DELIVERY_TIMEOUT_S,
     )
 
 

@@ -7,6 +7,8 @@ from __future__ import annotations
 
 from typing import Any
 
+from splitbrain.checkers.durability.data_types import Register
+from splitbrain.checkers.durability.ledger import Access
 from splitbrain.checkers.long_fork import LongForkChecker
 from splitbrain.contracts.option import MOST, Option
 from splitbrain.contracts.spec import TestSpec
@@ -14,7 +16,9 @@ from splitbrain.contracts.workload import Txn, Workload
 from splitbrain.env.random import Stream
 from splitbrain.history.op import Op
 from splitbrain.workloads import txn_client
+from splitbrain.workloads.durability import with_durability
 from splitbrain.workloads.txn_client import (
+    needs_durability_check,
     promises,
     refuse_lost_updates,
     settings,
@@ -57,7 +61,7 @@ def long_fork(spec: TestSpec) -> Workload:
             return "write", group, stream.randrange(size), unique
         return "read", group, None, unique
 
-    return transactional(
+    workload = transactional(
         "long-fork",
         steps(option, write=write, read=read),
         spec=spec,
@@ -66,6 +70,17 @@ def long_fork(spec: TestSpec) -> Workload:
         functions=("write", "read"),
         checkers={"long-fork": LongForkChecker(lawful=not promises(option, "prefix"))},
     )
+    if not needs_durability_check(option):
+        return workload
+    return with_durability(
+        workload, spec, Register(), _accesses, "group {0[0]}: key {0[1]}".format
+    )
+
+
+def _accesses(op: Op) -> list[Access]:
+    if op.f == "read":
+        return [("r", (op.key, member), value) for member, value in op.value or ()]
+    return [("w", (op.key, op.value), 1)] if op.f == "write" else []
 
 
 WORKLOADS = {"long-fork": long_fork}

@@ -8,14 +8,19 @@ from __future__ import annotations
 
 from typing import Any
 
+from splitbrain.checkers.durability.data_types import ANY_VALUE, Counter, Register
+from splitbrain.checkers.durability.ledger import Access
 from splitbrain.checkers.monotonic import MonotonicChecker
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.workload import Txn, Workload
 from splitbrain.env.random import Stream
 from splitbrain.history.op import Op
 from splitbrain.workloads import txn_client
+from splitbrain.workloads.durability import with_durability
 from splitbrain.workloads.txn_client import (
     allows_lost_updates,
+    needs_durability_check,
+    orders_writes,
     read,
     settings,
     steps,
@@ -45,7 +50,7 @@ def monotonic(spec: TestSpec) -> Workload:
             return "timestamp", None, None, unique
         return ("inc" if chance < 0.8 else "read"), stream.choice(keys), None, unique
 
-    return transactional(
+    workload = transactional(
         "monotonic",
         steps(option, inc=inc, read=get),
         spec=spec,
@@ -54,6 +59,17 @@ def monotonic(spec: TestSpec) -> Workload:
         functions=("inc", "read", *(("timestamp",) if spec.timestamps else ())),
         checkers={"monotonic": MonotonicChecker(lawful=allows_lost_updates(option))},
     )
+    if not needs_durability_check(option):
+        return workload
+    lossy = allows_lost_updates(option)
+    data_type = Register(ordered=orders_writes(option)) if lossy else Counter()
+    return with_durability(workload, spec, data_type, _accesses, "counter {}".format)
+
+
+def _accesses(op: Op) -> list[Access]:
+    if op.f == "inc":
+        return [("w", op.key, op.value if op.type == "ok" else ANY_VALUE)]
+    return [("r", op.key, op.value)] if op.f == "read" else []
 
 
 WORKLOADS = {"monotonic": monotonic}

@@ -11,7 +11,8 @@ What must hold is an option, for systems that do not promise linearizability:
 ``promise=eventual``           reads may return values of any age
 
 Under the latter two all nodes must also agree ``converge-seconds`` after the last write and the last
-heal: at the end every worker, each bound to a node, reads every key.
+heal: at the end every worker, each bound to a node, reads every key.  Acknowledged writes must not
+be lost under any promise.
 """
 
 from __future__ import annotations
@@ -20,6 +21,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from splitbrain.checkers.convergence import ConvergenceChecker
+from splitbrain.checkers.durability.data_types import Register
 from splitbrain.checkers.linearizable.checker import LinearizableChecker
 from splitbrain.checkers.linearizable.model import make_model
 from splitbrain.checkers.staleness import StalenessChecker
@@ -29,6 +31,7 @@ from splitbrain.contracts.option import Option, values_of
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.workload import Workload
 from splitbrain.env.random import Stream
+from splitbrain.workloads.durability import single_key, with_durability
 from splitbrain.workloads.final_reads import FinalReadsByAll
 from splitbrain.workloads.keys import (
     CONVERGE,
@@ -61,7 +64,7 @@ def register(spec: TestSpec) -> Workload:
     def draw(stream: Stream, unique: int) -> tuple[str, Any]:
         return ("read", None) if stream.random() < reads else ("write", unique)
 
-    return Workload(
+    workload = Workload(
         name="register",
         vocabulary="kv",
         generator=sliding(draw, option),
@@ -71,6 +74,9 @@ def register(spec: TestSpec) -> Workload:
         functions=("read", "write"),
         methods=("get", "put"),
     )
+    if option["promise"] == "linearizable":
+        return workload
+    return with_durability(workload, spec, Register(ordered=False), single_key("write"))
 
 
 def _final_reads(option: Mapping[str, Any]) -> Generator:

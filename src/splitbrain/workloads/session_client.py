@@ -42,5 +42,10 @@ class SessionClient:
         """Leave the data, so that they can be inspected."""
 
     async def close(self) -> None:
-        if self._session is not None:
-            await self._session.close()
+        await close_session(self._session)
+
+
+async def close_session(session: Any) -> None:
+    """Close a session; its ``close`` method is optional."""
+    if hasattr(session, "close"):
+        await session.close()

@@ -19,6 +19,7 @@ from splitbrain.env.random import Stream
 from splitbrain.errors import HarnessError
 from splitbrain.history.op import Op
 from splitbrain.workloads.compare_and_swap import CONTENDED, change
+from splitbrain.workloads.durability import with_catch_up
 from splitbrain.workloads.final_reads import FinalReadsByAll
 from splitbrain.workloads.keys import READ_SHARE, TRIES, sliding, window
 from splitbrain.workloads.session_client import SessionClient
@@ -66,7 +67,7 @@ def set_workload(spec: TestSpec) -> Workload:
     def draw(stream: Stream, unique: int) -> tuple[str, Any]:
         return ("read", None) if stream.random() < reads else ("add", unique)
 
-    return Workload(
+    workload = Workload(
         name="set",
         vocabulary="kv",
         generator=sliding(draw, option),
@@ -77,6 +78,7 @@ def set_workload(spec: TestSpec) -> Workload:
         methods=("get", "cas"),
         answers=frozenset({CONTENDED}),
     )
+    return workload if option["linearizable"] else with_catch_up(workload, spec)
 
 
 WORKLOADS = {"set": set_workload}

@@ -20,6 +20,8 @@ from typing import Any, Final
 
 import msgspec
 
+from splitbrain.checkers.durability.data_types import Register
+from splitbrain.checkers.durability.ledger import Access
 from splitbrain.checkers.snapshots import SnapshotChecker, VersionedChecker
 from splitbrain.checkers.transactions.evidence import Footprint
 from splitbrain.checkers.verdict import Checker
@@ -33,10 +35,13 @@ from splitbrain.errors import HarnessError
 from splitbrain.history.op import Op
 from splitbrain.workloads import txn_client
 from splitbrain.workloads.adaptive_generator import AdaptiveGenerator
+from splitbrain.workloads.durability import with_durability
 from splitbrain.workloads.keys import READ_SHARE, STALENESS_BOUND
 from splitbrain.workloads.long_fork import GROUP_SIZE
 from splitbrain.workloads.txn_client import (
+    needs_durability_check,
     options_of,
+    orders_writes,
     promises,
     require_timestamps,
     settings,
@@ -94,7 +99,7 @@ def snapshot_reads(spec: TestSpec) -> Workload:
             return "read", stream.choice(keys), None, unique
         return "write", stream.choice(keys), unique, unique + 1
 
-    return transactional(
+    workload = transactional(
         "snapshot-reads",
         act,
         spec=spec,
@@ -106,6 +111,19 @@ def snapshot_reads(spec: TestSpec) -> Workload:
             **_age_checkers(option, bound_s=option["staleness-bound"]),
         },
         stale=True,
+    )
+    if _reads_stale(option) or not needs_durability_check(option):
+        return workload
+
+    def accesses(op: Op) -> list[Access]:
+        if op.f == "read" and op.value:
+            return [("r", (op.key, member), value) for member, value in enumerate(op.value[0])]
+        members = range(size) if op.f == "write" else ()
+        return [("w", (op.key, member), op.value) for member in members]
+
+    data_type = Register(ordered=orders_writes(option))
+    return with_durability(
+        workload, spec, data_type, accesses, "group {0[0]}: key {0[1]}".format
     )
 
 

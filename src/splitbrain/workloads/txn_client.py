@@ -49,7 +49,7 @@ from splitbrain.errors import (
 )
 from splitbrain.harness.plugin_errors import mistake_ext
 from splitbrain.history.op import Op
-from splitbrain.workloads.session_client import SessionClient
+from splitbrain.workloads.session_client import SessionClient, close_session
 from splitbrain.workloads.stored_values import of_kind
 from splitbrain.workloads.txn_keys import FINAL
 
@@ -157,7 +157,7 @@ class TxnClient(SessionClient):
     async def _dump(self, session: Transactions, node: str | None) -> Mapping[str, Any]:
         """The content of a node; if it is not the client's own, by a session with that node."""
         if node in (None, self._node):
-            return await session.dump()
+            return await _dump_of(session)
         try:
             node_session: Transactions = await self._opener(node)
         except HarnessError:
@@ -165,9 +165,15 @@ class TxnClient(SessionClient):
         except Exception as error:  # whatever failed, that node cannot be read
             raise Definite("no-dump", f"{node}: {error}") from error
         try:
-            return await node_session.dump()
+            return await _dump_of(node_session)
         finally:
-            await node_session.close()
+            await close_session(node_session)
+
+
+async def _dump_of(session: Transactions) -> Mapping[str, Any]:
+    if not hasattr(session, "dump"):
+        raise Definite("no-dump", "the client has no dump method")
+    return await session.dump()
 
 
 def _ext(foot: Footprint) -> dict[str, Any]:
@@ -303,6 +309,16 @@ def promises(option: Mapping[str, Any], level: str) -> bool:
 def allows_lost_updates(option: Mapping[str, Any]) -> bool:
     """Whether the isolation level allows lost updates."""
     return not promises(option, "update-atomic")
+
+
+def needs_durability_check(option: Mapping[str, Any]) -> bool:
+    """False if the check by timestamps already finds every lost write, and can explain it better."""
+    return not (option["timestamps"] and promises(option, "strong-snapshot-isolation"))
+
+
+def orders_writes(option: Mapping[str, Any]) -> bool:
+    """Whether a write must replace every value that was acknowledged before it began."""
+    return promises(option, "strong-read-uncommitted") or not allows_lost_updates(option)
 
 
 def refuse_lost_updates(name: str, option: Mapping[str, Any]) -> None:

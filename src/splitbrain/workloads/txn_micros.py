@@ -18,7 +18,13 @@ from typing import Any, Final
 
 import msgspec
 
-from splitbrain.checkers.isolation.checker import ListAppendChecker, RwRegisterChecker
+from splitbrain.checkers.durability.data_types import Elements, Register
+from splitbrain.checkers.durability.ledger import Access
+from splitbrain.checkers.isolation.checker import (
+    IsolationChecker,
+    ListAppendChecker,
+    RwRegisterChecker,
+)
 from splitbrain.checkers.transactions.evidence import Footprint
 from splitbrain.checkers.verdict import Checker
 from splitbrain.contracts.option import MOST, Option
@@ -27,11 +33,14 @@ from splitbrain.contracts.workload import Transactions, Txn, Workload
 from splitbrain.env.random import Stream
 from splitbrain.history.op import Op
 from splitbrain.workloads import txn_client
+from splitbrain.workloads.durability import with_durability
 from splitbrain.workloads.keys import READ_SHARE
 from splitbrain.workloads.txn_client import (
     WITHOUT_LOCKS,
     allows_lost_updates,
     options_of,
+    orders_writes,
+    promises,
     require_timestamps,
     run_micros,
     settings,
@@ -124,7 +133,33 @@ def _workload(name: str, spec: TestSpec) -> Workload:
         answers={"compare-failed"},
     )
     methods = () if name == "txn-kv" else (("whole", "transact"),)
-    return msgspec.structs.replace(workload, methods=methods)
+    workload = msgspec.structs.replace(workload, methods=methods)
+    if not _checks_durability(name, option):
+        return workload
+    data_type = Elements() if name == "append" else Register(ordered=orders_writes(option))
+    return with_durability(workload, spec, data_type, _accesses)
+
+
+def _checks_durability(name: str, option: Mapping[str, Any]) -> bool:
+    """Whether the run needs the durability check.
+
+    Where reads must be current, a missing write already violates the isolation level.  Where appends
+    may overwrite each other, a missing element is no anomaly.
+    """
+    if name == "txn-kv" or promises(option, "strong-snapshot-isolation"):
+        return False
+    return name != "append" or not (allows_lost_updates(option) and option["timestamps"])
+
+
+def _accesses(op: Op) -> Sequence[Access]:
+    """The micro-operations of a transaction; the isolation checker rejects malformed ones."""
+    if op.f != "txn" or not isinstance(op.value, list | tuple):
+        return ()
+    return [
+        micro
+        for micro in op.value
+        if isinstance(micro, list | tuple) and len(micro) == 3 and isinstance(micro[1], int)
+    ]
 
 
 def _client_checkers(name: str, option: Mapping[str, Any]) -> Mapping[str, Checker]:
@@ -135,10 +170,12 @@ def _client_checkers(name: str, option: Mapping[str, Any]) -> Mapping[str, Check
     if name in ("wr", "mini"):
         # Registers do not show the order of commits, which "prefix" is about.
         level = "strong-session-causal" if option["level"] == WITHOUT_LOCKS else option["level"]
-        return {"isolation": RwRegisterChecker(level)}
-    if name != "append" or (allows_lost_updates(option) and option["timestamps"]):
+        checker: IsolationChecker = RwRegisterChecker(level)
+    elif name != "append" or (allows_lost_updates(option) and option["timestamps"]):
         return {}
-    return {"isolation": ListAppendChecker(option["level"])}
+    else:
+        checker = ListAppendChecker(option["level"])
+    return {"isolation": checker.for_run(durability=_checks_durability(name, option))}
 
 
 def _draw(name: str, option: Mapping[str, Any]) -> DrawTxn:

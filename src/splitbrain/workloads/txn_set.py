@@ -14,6 +14,7 @@ from splitbrain.contracts.workload import Txn, Workload
 from splitbrain.env.random import Stream
 from splitbrain.history.op import Op
 from splitbrain.workloads import txn_client
+from splitbrain.workloads.durability import with_catch_up
 from splitbrain.workloads.keys import READ_SHARE
 from splitbrain.workloads.set import LINEARIZABLE
 from splitbrain.workloads.txn_client import (
@@ -55,7 +56,7 @@ def txn_set(spec: TestSpec) -> Workload:
             return "read", stream.choice(keys), None, unique
         return "add", stream.choice(keys), unique, unique + 1
 
-    return transactional(
+    workload = transactional(
         "txn-set",
         steps(option, add=add, read=read),
         spec=spec,
@@ -64,6 +65,7 @@ def txn_set(spec: TestSpec) -> Workload:
         functions=("add", "read"),
         checkers={"set": Only(SetFullChecker(linearizable=strict), "add", "read")},
     )
+    return workload if strict else with_catch_up(workload, spec)
 
 
 WORKLOADS = {"txn-set": txn_set}

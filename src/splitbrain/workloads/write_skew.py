@@ -8,6 +8,8 @@ from __future__ import annotations
 
 from typing import Any
 
+from splitbrain.checkers.durability.data_types import Register
+from splitbrain.checkers.durability.ledger import Access
 from splitbrain.checkers.write_skew import WriteSkewChecker
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.workload import Txn, Workload
@@ -15,7 +17,16 @@ from splitbrain.env.random import Stream
 from splitbrain.errors import Definite
 from splitbrain.history.op import Op
 from splitbrain.workloads import txn_client
-from splitbrain.workloads.txn_client import promises, read, settings, steps, transactional
+from splitbrain.workloads.durability import with_durability
+from splitbrain.workloads.txn_client import (
+    needs_durability_check,
+    orders_writes,
+    promises,
+    read,
+    settings,
+    steps,
+    transactional,
+)
 from splitbrain.workloads.txn_keys import final_by_key, sliding_txns, txn_window
 
 OPTIONS = {**txn_client.OPTIONS, **txn_window(2, life=60)}
@@ -52,7 +63,7 @@ def write_skew(spec: TestSpec) -> Workload:
         member = None if f == "read" else stream.randrange(2)
         return f, stream.choice(keys), member, unique
 
-    return transactional(
+    workload = transactional(
         "write-skew",
         steps(option, **{"leave": leave, "return": come_back, "read": read_both}),
         spec=spec,
@@ -62,6 +73,20 @@ def write_skew(spec: TestSpec) -> Workload:
         checkers={"write-skew": WriteSkewChecker(lawful=not promises(option, "serializable"))},
         answers={"alone"},
     )
+    if not needs_durability_check(option):
+        return workload
+    data_type = Register("on", ordered=orders_writes(option))
+    return with_durability(
+        workload, spec, data_type, _accesses, "pair {0[0]}: doctor {0[1]}".format
+    )
+
+
+def _accesses(op: Op) -> list[Access]:
+    if op.f == "read":
+        states = enumerate(op.value or ())
+        return [("r", (op.key, member), "on" if is_on else "off") for member, is_on in states]
+    written = {"leave": "off", "return": "on"}
+    return [("w", (op.key, op.value), written[op.f])] if op.f in written else []
 
 
 WORKLOADS = {"write-skew": write_skew}

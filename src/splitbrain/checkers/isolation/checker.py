@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import copy
 from collections.abc import Mapping
-from typing import Any, Final
+from typing import Any, Final, Self
 
 from splitbrain.checkers.budget import Budget
+from splitbrain.checkers.durability.data_types import DataType, Elements, Register
+from splitbrain.checkers.durability.last_reads import count_missing
 from splitbrain.checkers.isolation.evidence import merge_evidence, result_of
 from splitbrain.checkers.isolation.judge import Judge, ListJudge, RegisterJudge
 from splitbrain.checkers.isolation.levels import STRONGEST, level_of
@@ -15,23 +18,32 @@ from splitbrain.checkers.verdict import Result
 from splitbrain.errors import UnknownName
 from splitbrain.history.history import History
 
-__all__ = ["FILE_MODELS", "ListAppendChecker", "RwRegisterChecker"]
+__all__ = ["FILE_MODELS", "IsolationChecker", "ListAppendChecker", "RwRegisterChecker"]
 
 _UNKNOWN_OUTCOME: Final = (
     "a transaction with an unknown outcome may have committed, and its reads are unknown"
 )
 
 
-class _Checker:
+class IsolationChecker:
     """Judges a history by an isolation level; None is strict serializable, the strongest."""
 
     advice: str
     """What to do if the level can neither be proven nor ruled out."""
 
+    data_type: DataType
+
     def __init__(self, level: str | None, *assumed: str) -> None:
+        self._counts_missing = self._reports_lost = True
         self._level = STRONGEST if level is None else level_of(level)
         default_level = f"the level asked for is {STRONGEST}, as no other was named"
         self._assumed = (default_level, *assumed) if level is None else assumed
+
+    def for_run(self, *, durability: bool) -> Self:
+        """The checker for a run.  With ``durability``, the durability checker reports lost writes."""
+        checker = copy.copy(self)
+        checker._counts_missing, checker._reports_lost = False, not durability
+        return checker
 
     def check(self, history: History, _options: Mapping[str, Any], budget: Budget) -> Result:
         """Judge a history; if its operations have keys, each key is a database of its own.
@@ -49,18 +61,21 @@ class _Checker:
             for judge in judges.values():
                 judge.decide_weaker(level)
         evidence = {name: judge.evidence for name, judge in judges.items()}
-        return result_of(
-            evidence[None] if single_database else merge_evidence(evidence),
-            level,
-            self._assumed,
-            advice=self.advice if all(are_decided) else None,
-        )
+        merged = evidence[None] if single_database else merge_evidence(evidence)
+        if not self._reports_lost:
+            merged.lost = []
+        if self._counts_missing:
+            merged.missing_count = sum(
+                count_missing(database, self.data_type) for database in databases.values()
+            )
+        advice = self.advice if all(are_decided) else None
+        return result_of(merged, level, self._assumed, advice=advice)
 
     def _judge(self, history: History, budget: Budget) -> Judge:
         raise NotImplementedError
 
 
-class ListAppendChecker(_Checker):
+class ListAppendChecker(IsolationChecker):
     """Transactions that append to lists and read them, judged by an isolation level.
 
     Args:
@@ -68,6 +83,7 @@ class ListAppendChecker(_Checker):
     """
 
     advice = "check another level, or read each key once more at the end of the test"
+    data_type = Elements()
 
     def __init__(self, level: str | None = None) -> None:
         unique_elements = "each element is appended at most once to a key, which was checked"
@@ -77,7 +93,7 @@ class ListAppendChecker(_Checker):
         return ListJudge(history, self._level)
 
 
-class RwRegisterChecker(_Checker):
+class RwRegisterChecker(IsolationChecker):
     """Transactions that write registers and read them, judged by an isolation level.
 
     Args:
@@ -89,6 +105,7 @@ class RwRegisterChecker(_Checker):
     """
 
     advice = "check a stronger level: of registers only one that holds can prove this one"
+    data_type = Register()
 
     def __init__(self, level: str | None = None, versions: str | None = None) -> None:
         self._versions = [] if versions is None else list(map(str.strip, versions.split(",")))

@@ -25,6 +25,7 @@ class Evidence(msgspec.Struct, kw_only=True):
         lost: the first few acknowledged writes that are gone; levels without real time allow that, but
             where a level is violated, lost writes are the most useful explanation.
         lost_count: how many there are.
+        missing_count: how many acknowledged writes the last reads are missing; None if not counted.
         ruled_out: levels that the history violates.
         proven: levels that hold.
     """
@@ -35,6 +36,7 @@ class Evidence(msgspec.Struct, kw_only=True):
     by_level: dict[str, Anomaly] = {}
     lost: list[Anomaly] = []
     lost_count: int = 0
+    missing_count: int | None = None
     ruled_out: set[str] = set()
     proven: set[str] = set()
 
@@ -113,6 +115,12 @@ def result_of(
         if advice is None:
             reason = "budget"
             summary = f"{level} was not decided within the budget: allow more, or check a weaker level"
+    if evidence.missing_count is not None:
+        stats["missing_writes"] = evidence.missing_count
+    if evidence.missing_count and verdict == VALID:
+        writes = "write" if evidence.missing_count == 1 else "writes"
+        missing = f"{evidence.missing_count:,} acknowledged {writes}"
+        summary += f", although the last reads are missing {missing}"
     return Result(
         verdict=verdict,
         summary=summary,

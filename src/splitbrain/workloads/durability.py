@@ -1,0 +1,78 @@
+"""Adds the durability check to a workload: acknowledged writes must be in the final reads."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import Any
+
+import msgspec
+
+from splitbrain.checkers.durability.checker import (
+    DURABILITY,
+    DurabilityChecker,
+    WithoutLaggingNodes,
+)
+from splitbrain.checkers.durability.data_types import DataType, Elements
+from splitbrain.checkers.durability.ledger import Access, Durability
+from splitbrain.contracts.option import MOST, Option, values_of
+from splitbrain.contracts.spec import TestSpec
+from splitbrain.contracts.workload import Workload
+from splitbrain.history.op import Op
+from splitbrain.workloads.txn_keys import FINAL
+
+OPTIONS = {
+    "check-durability": Option(
+        words="false allows acknowledged writes to be lost if the isolation level permits it",
+        default=True,
+        one_of=("true", "false"),
+    ),
+    "catch-up-seconds": Option(
+        words="how long a replica may make no progress before writes missing from the final reads "
+        "count as lost",
+        default=10.0,
+        between=(0.0, MOST),
+    ),
+}
+
+
+def with_durability(
+    workload: Workload,
+    spec: TestSpec,
+    data_type: DataType,
+    accesses: Callable[[Op], Iterable[Access]],
+    name_key: Callable[[Any], str] = "key {}".format,
+) -> Workload:
+    """The workload with the durability check; see ``Durability`` for the arguments."""
+    option = values_of(OPTIONS, spec.options)
+    if not option["check-durability"]:
+        return workload
+    is_transactional = workload.vocabulary == "txn"
+    durability = Durability(
+        data_type=data_type,
+        accesses=accesses,
+        catch_up_s=option["catch-up-seconds"],
+        # Systems with timestamps serve final reads from leaders, so all nodes return the same.
+        every_node=is_transactional and not spec.timestamps,
+        final_ext=FINAL if is_transactional else None,
+        name_key=name_key,
+    )
+    checkers = {**workload.checkers, DURABILITY: DurabilityChecker(durability)}
+    return msgspec.structs.replace(workload, durability=durability, checkers=checkers)
+
+
+def with_catch_up(workload: Workload, spec: TestSpec) -> Workload:
+    """A set workload whose replicas may lag.  Its own checker reports the elements that are lost."""
+    durability = with_durability(workload, spec, Elements(), single_key("add")).durability
+    if durability is None:
+        return workload
+    checkers = {
+        **workload.checkers,
+        "set": WithoutLaggingNodes(workload.checkers["set"], durability),
+    }
+    return msgspec.structs.replace(workload, durability=durability, checkers=checkers)
+
+
+def single_key(write: str) -> Callable[[Op], Iterable[Access]]:
+    """The accesses of a workload whose functions, ``read`` and ``write``, use one key each."""
+    kinds = {"read": "r", write: "w"}
+    return lambda op: [(kinds[op.f], op.key, op.value)] if op.f in kinds else []
