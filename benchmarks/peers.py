@@ -1,11 +1,23 @@
-"""splitbrain and Porcupine on the same histories: processor time, memory and verdicts side by side.
+"""Compares splitbrain with another linearizability checker: verdict, CPU time and peak memory.
 
-    git clone https://github.com/anishathalye/porcupine
-    python benchmarks/peers.py --porcupine porcupine [--seconds 30] [--mb 4096] [--only kv]
+    python benchmarks/peers.py [--peer 'COMMAND {}'] [--seconds 30] [--mb 4096] [--only kv]
 
-The environment variable PORCUPINE may name the checkout, too; without one only splitbrain is measured.
-Porcupine is a library for Go (golang-go), so a program that calls it is written and built first.  Both
-read the same file as a process of their own; processor time is that of the whole process.
+Without --peer, only splitbrain is measured.  The peer is a program that you provide.  Its command
+is split into words as a shell would split it, but no shell runs it.  Each {} is replaced by the path of
+the history.  A peer that exceeds --seconds of wall-clock time is killed, and --mb limits its memory.
+
+Input: a file with one JSON object per line, in real-time order.
+
+    {"index": 0, "process": 3, "type": "invoke", "f": "cas", "key": "k0", "value": [1, 4]}
+    {"index": 1, "process": 3, "type": "ok", "f": "cas", "key": "k0", "value": [1, 4]}
+
+    type     invoke, and later for the same process one of: ok; fail (the operation had no effect);
+             info (it may take effect at any time after its invocation, or never)
+    key      names an independent register, whose initial value is null
+    f, value read: the ok event has the value, an integer or null; write: an integer; cas: [old, new]
+
+Output: the last line on standard output is valid, invalid or unknown, either as that word or as
+{"verdict": "valid"}.  The exit code is ignored.
 
 The clients of these histories never pause: each begins an operation as soon as its last one has ended.
 A history of distinct values writes each value once.
@@ -14,9 +26,13 @@ A history of distinct values writes each value once.
 from __future__ import annotations
 
 import argparse
+import contextlib
 import json
 import os
 import resource
+import select
+import shlex
+import signal
 import subprocess
 import sys
 import tempfile
@@ -27,158 +43,8 @@ from typing import Any
 
 import msgspec
 
-GO_MODULE = """\
-module peer
-
-go 1.16
-
-require github.com/anishathalye/porcupine v0.0.0
-
-replace github.com/anishathalye/porcupine => {checkout}
-"""
-GO_PROGRAM = """\
-package main
-
-import (
-	"encoding/json"
-	"io"
-	"math"
-	"os"
-	"strconv"
-	"time"
-
-	"github.com/anishathalye/porcupine"
-)
-
-type event struct {
-	Process      int
-	Type, F, Key string
-	Value        json.RawMessage
-}
-
-type input struct {
-	f, key   string
-	old, new int
-}
-
-type output struct {
-	known bool
-	value int
-}
-
-const nothing = math.MinInt64
-
-func number(value json.RawMessage) int {
-	if string(value) == "null" {
-		return nothing
-	}
-	n, err := strconv.Atoi(string(value))
-	if err != nil {
-		panic(err)
-	}
-	return n
-}
-
-func asked(e event) input {
-	in := input{f: e.F, key: e.Key}
-	if e.F == "cas" {
-		var pair [2]int
-		if err := json.Unmarshal(e.Value, &pair); err != nil {
-			panic(err)
-		}
-		in.old, in.new = pair[0], pair[1]
-	} else if e.F == "write" {
-		in.new = number(e.Value)
-	}
-	return in
-}
-
-// What failed did not happen, and a read of unknown outcome says nothing.
-func read(path string) []porcupine.Operation {
-	file, err := os.Open(path)
-	if err != nil {
-		panic(err)
-	}
-	var operations []porcupine.Operation
-	open := map[int]porcupine.Operation{}
-	lines := json.NewDecoder(file)
-	for place := int64(0); ; place++ {
-		var e event
-		if err := lines.Decode(&e); err == io.EOF {
-			break
-		} else if err != nil {
-			panic(err)
-		}
-		operation := open[e.Process]
-		switch e.Type {
-		case "invoke":
-			open[e.Process] = porcupine.Operation{Input: asked(e), Call: place}
-			continue
-		case "ok":
-			operation.Return = place
-			operation.Output = output{known: true}
-			if e.F == "read" {
-				operation.Output = output{known: true, value: number(e.Value)}
-			}
-			operations = append(operations, operation)
-		case "info":
-			if e.F != "read" {
-				operation.Return = math.MaxInt64
-				operation.Output = output{}
-				operations = append(operations, operation)
-			}
-		}
-		delete(open, e.Process)
-	}
-	return operations
-}
-
-var registers = porcupine.Model{
-	Partition: func(history []porcupine.Operation) [][]porcupine.Operation {
-		places := map[string]int{}
-		var parts [][]porcupine.Operation
-		for _, operation := range history {
-			key := operation.Input.(input).key
-			place, there := places[key]
-			if !there {
-				place = len(parts)
-				places[key] = place
-				parts = append(parts, nil)
-			}
-			parts[place] = append(parts[place], operation)
-		}
-		return parts
-	},
-	Init: func() interface{} { return nothing },
-	Step: func(state, asked, answered interface{}) (bool, interface{}) {
-		in, out := asked.(input), answered.(output)
-		switch {
-		case in.f == "read":
-			return state == out.value, state
-		case in.f == "write" || state == in.old:
-			return true, in.new
-		}
-		return !out.known, state
-	},
-	Hash: func(state interface{}) uint64 { return uint64(state.(int)) },
-}
-
-func main() {
-	seconds, err := strconv.ParseFloat(os.Args[2], 64)
-	if err != nil {
-		panic(err)
-	}
-	patience := time.Duration(seconds * float64(time.Second))
-	verdicts := map[porcupine.CheckResult]string{
-		porcupine.Ok: "valid", porcupine.Illegal: "invalid", porcupine.Unknown: "unknown",
-	}
-	result := porcupine.CheckOperationsTimeout(registers, read(os.Args[1]), patience)
-	answer := map[string]string{"verdict": verdicts[result]}
-	if err := json.NewEncoder(os.Stdout).Encode(answer); err != nil {
-		panic(err)
-	}
-}
-"""
+VERDICTS = ("valid", "invalid", "unknown")
+OUT_OF_MEMORY = ("out of memory", "outofmemory", "memoryerror", "cannot allocate", "bad_alloc")
 
 
 class Case(msgspec.Struct, frozen=True, kw_only=True):
@@ -287,70 +153,87 @@ def write(case: Case, path: Path) -> None:
         )
 
 
-def build(checkout: Path, directory: Path) -> Path:
-    """The program that checks a history with Porcupine."""
-    (directory / "go.mod").write_text(GO_MODULE.format(checkout=checkout.resolve()))
-    (directory / "main.go").write_text(GO_PROGRAM)
-    subprocess.run(["go", "build", "-o", "peer"], cwd=directory, check=True)
-    return directory / "peer"
-
-
-def measured(command: Sequence[object], megabytes: float) -> str:
-    """Its verdict, processor time and memory, of which it gets so much."""
+def measure(command: Sequence[str], seconds: float | None, megabytes: float) -> str:
+    """Run a checker within these limits, and return its verdict, CPU time and peak memory."""
     size = int(megabytes) << 20
-    with (
-        tempfile.TemporaryFile("w+") as errors,
-        subprocess.Popen(
-            [str(word) for word in command],
-            stdout=subprocess.PIPE,
-            stderr=errors,
-            text=True,
-            preexec_fn=lambda: resource.setrlimit(resource.RLIMIT_DATA, (size, size)),
-        ) as process,
-    ):
-        assert process.stdout is not None
-        output = process.stdout.read()
-        _, _, used = os.wait4(process.pid, 0)
-        process.returncode = 0
+    with tempfile.TemporaryFile() as output, tempfile.TemporaryFile() as errors:
+        try:
+            process = subprocess.Popen(
+                command,
+                stdin=subprocess.DEVNULL,
+                stdout=output,
+                stderr=errors,
+                process_group=0,
+                preexec_fn=lambda: resource.setrlimit(resource.RLIMIT_DATA, (size, size)),
+            )
+        except OSError as error:
+            raise SystemExit(f"cannot run {command[0]}: {error.strerror}") from error
+        exited = os.pidfd_open(process.pid)
+        try:
+            timed_out = not select.select([exited], [], [], seconds)[0]
+        finally:
+            os.close(exited)
+            os.killpg(process.pid, signal.SIGKILL)  # also the children of a wrapper script
+            _, process.returncode, used = os.wait4(process.pid, 0)
+        output.seek(0)
         errors.seek(0)
-        problem = errors.read()
-    if output:
-        verdict = json.loads(output)["verdict"]
-    elif "out of memory" in problem or "cannot allocate" in problem:
+        printed, problem = (file.read().decode(errors="replace") for file in (output, errors))
+    verdict = "timeout" if timed_out else verdict_of(printed)
+    if verdict is None and any(phrase in problem.lower() for phrase in OUT_OF_MEMORY):
         verdict = "out of memory"
-    else:
-        raise RuntimeError(problem)
+    if verdict is None:
+        raise SystemExit(
+            f"{shlex.join(command)} did not print valid, invalid or unknown as its last line:\n"
+            f"{printed[-2000:]}{problem[-2000:]}"
+        )
     return f"{verdict}, {used.ru_utime + used.ru_stime:.2f} s, {used.ru_maxrss >> 10} MB"
 
 
+def verdict_of(output: str) -> str | None:
+    """The verdict in the last line of a checker's output; None if there is none."""
+    verdict = output.strip().rpartition("\n")[2].strip()
+    with contextlib.suppress(ValueError, TypeError, KeyError):
+        verdict = json.loads(verdict)["verdict"]
+    return verdict if verdict in VERDICTS else None
+
+
+def peer_command(text: str) -> list[str]:
+    """The words of --peer."""
+    try:
+        words = shlex.split(text)
+    except ValueError as error:
+        raise argparse.ArgumentTypeError(str(error)) from error
+    if not any("{}" in word for word in words):
+        raise argparse.ArgumentTypeError("the command needs {} for the path of the history")
+    return words
+
+
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
-    parser.add_argument("--porcupine", type=Path, default=os.environ.get("PORCUPINE"))
-    parser.add_argument("--seconds", type=float, default=30.0, help="for each history")
-    parser.add_argument("--mb", type=float, default=4096.0, help="of memory for each")
-    parser.add_argument("--only", default="", help="cases whose names hold this")
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
+    parser.add_argument(
+        "--peer", type=peer_command, metavar="'COMMAND {}'", help="the other checker"
+    )
+    parser.add_argument("--seconds", type=float, default=30.0, help="time limit of each check")
+    parser.add_argument("--mb", type=float, default=4096.0, help="memory limit of each check")
+    parser.add_argument("--only", default="", help="only cases whose names contain this text")
     arguments = parser.parse_args()
+    columns = ["history", "splitbrain", *(["peer"] if arguments.peer else [])]
+    print(f"| {' | '.join(columns)} |\n|{'---|' * len(columns)}")
     with tempfile.TemporaryDirectory() as scratch:
         path = Path(scratch, "history.jsonl")
-        peer = build(Path(arguments.porcupine), Path(scratch)) if arguments.porcupine else None
-        print("| history | splitbrain | Porcupine |\n|---|---|---|")
+        ours = [sys.executable, "-m", "splitbrain", "check", str(path), "--json"]
+        ours += ["--model", "kv", f"--budget-seconds={arguments.seconds}"]
+        ours += [f"--budget-mb={arguments.mb}"]
         for name, case in CASES.items():
             if arguments.only not in name:
                 continue
             write(case, path)
-            ours = [
-                sys.executable,
-                "-m",
-                "splitbrain",
-                "check",
-                path,
-                "--json",
-                "--model",
-                "kv",
-            ]
-            ours += ["--budget-seconds", arguments.seconds, "--budget-mb", arguments.mb]
-            row = [name, measured(ours, arguments.mb)]
-            row.append(measured([peer, path, arguments.seconds], arguments.mb) if peer else "")
+            row = [name, measure(ours, None, arguments.mb)]
+            if arguments.peer:
+                peer = [word.replace("{}", str(path)) for word in arguments.peer]
+                row.append(measure(peer, arguments.seconds, arguments.mb))
             print(f"| {' | '.join(row)} |", flush=True)
 
 
