@@ -11,7 +11,12 @@ inputs:
     description: The version of Python to run with
     default: "3.12"
   args:
-    description: More options of splitbrain drill, such as --shard 1/4 --deadline 30m
+    description: >-
+      More options of splitbrain drill, such as --shard 1/4 --deadline 30m. Quotes and backslashes group
+      words as in a shell. Variables, commands and wildcards are not expanded.
+    default: ""
+  extras:
+    description: Extras of splitbrain to install, separated by commas, such as postgres,power
     default: ""
   artifact:
     description: Name of the artifact; jobs of one workflow need one each
@@ -33,9 +38,23 @@ runs:
       shell: bash
       env:
         ACTION_PATH: ${{ github.action_path }}
+        EXTRAS: ${{ inputs.extras }}
       run: |
-        python -m venv "$RUNNER_TEMP/splitbrain"
-        "$RUNNER_TEMP/splitbrain/bin/python" -m pip install "$ACTION_PATH"
+        # pip only warns about an unknown extra, so the names are checked first.
+        requirement=$(python3 -I -c '
+        import os, sys, tomllib
+        path = os.environ["ACTION_PATH"]
+        with open(f"{path}/pyproject.toml", "rb") as file:
+            known = tomllib.load(file)["project"]["optional-dependencies"]
+        extras = os.environ.get("EXTRAS", "").lower().replace(",", " ").split()
+        for extra in extras:
+            if extra not in known:
+                print(f"extras: unknown extra {extra!r}; choose from:", *known, file=sys.stderr)
+                sys.exit(2)
+        print(path + ("[" + ",".join(extras) + "]" if extras else ""))
+        ')
+        python3 -I -m venv "$RUNNER_TEMP/splitbrain"
+        "$RUNNER_TEMP/splitbrain/bin/python" -I -m pip install "$requirement"
 
     - name: Drill
       id: drill
@@ -44,13 +63,19 @@ runs:
         DRILL: ${{ inputs.drill }}
         ARGS: ${{ inputs.args }}
       run: |
-        # The words of args may be quoted as in a shell.
-        eval "words=($ARGS)"
+        # Python splits args into words and appends them to the command, so no shell interprets them.
         code=0
-        "$RUNNER_TEMP/splitbrain/bin/splitbrain" drill "$DRILL" \
+        python3 -I -c '
+        import os, shlex, sys
+        try:
+            words = shlex.split(os.environ["ARGS"].replace("\\\n", ""))
+        except ValueError as error:
+            print(f"args: {error}; check its quotes and backslashes", file=sys.stderr)
+            sys.exit(2)
+        os.execv(sys.argv[1], sys.argv[1:] + words)
+        ' "$RUNNER_TEMP/splitbrain/bin/splitbrain" drill "$DRILL" \
           --store "$RUNNER_TEMP/splitbrain-store" \
-          --archive "$RUNNER_TEMP/splitbrain-failed.tar.gz" \
-          "${words[@]}" || code=$?
+          --archive "$RUNNER_TEMP/splitbrain-failed.tar.gz" || code=$?
         echo "exit-code=$code" >> "$GITHUB_OUTPUT"
         exit "$code"
 

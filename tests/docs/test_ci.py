@@ -78,6 +78,7 @@ def test_scripts_are_shell_and_take_values_from_the_environment(name: str) -> No
     )
     assert done.returncode == 0, done.stderr
     assert "${{" not in text, "a value pasted into a script is run by the shell"
+    assert not re.search(r"\beval\b", text)
 
 
 def uploaded(step: dict[str, Any], **places: str) -> list[str]:
@@ -196,6 +197,56 @@ def test_the_action_drills(place: Path) -> None:
     assert names == ["splitbrain-failed.tar.gz", *UPLOADED[1:]]
 
 
+def run_action_step(place: Path, name: str, **inputs: str) -> subprocess.CompletedProcess[str]:
+    """Run a step of the action with these inputs, passed through its ``env`` as GitHub does."""
+    values = {
+        key: value.get("default") for key, value in read(ACTION)["inputs"].items()
+    } | inputs
+    expressions = {f"${{{{ inputs.{key} }}}}": value for key, value in values.items()}
+    expressions["${{ github.action_path }}"] = inputs.get("action_path", str(ROOT))
+    (step,) = [step for step in action_steps() if step.get("name") == name]
+    variables = {key: expressions[value] for key, value in step["env"].items()}
+    return run(
+        place, step["run"], RUNNER_TEMP=str(place), GITHUB_OUTPUT=str(place / "output"), **variables
+    )  # fmt: skip
+
+
+@pytest.mark.parametrize(
+    ("args", "words"),
+    [
+        ("", []),
+        ("$(touch ran) `touch ran`", ["$(touch", "ran)", "`touch", "ran`"]),
+        ("); touch ran; (", [");", "touch", "ran;", "("]),
+        ('* ~ {a,b} "$HOME" #c', ["*", "~", "{a,b}", "$HOME", "#c"]),
+        ("""-a 'b "c"' "" d\\ e \\\n  --f="ü g"\n""", ["-a", 'b "c"', "", "d e", "--f=ü g"]),
+        ("--only 'unclosed", None),
+    ],
+)
+def test_the_action_splits_args_without_expanding_them(
+    place: Path, args: str, words: list[str] | None
+) -> None:
+    tool = place / "splitbrain" / "bin" / "splitbrain"
+    tool.parent.mkdir(parents=True)
+    tool.write_text("#!/bin/sh\nprintf '%s\\n' \"$@\"\n")
+    tool.chmod(0o755)
+    done = run_action_step(place, "Drill", drill="$(touch ran) *.toml", args=args)
+    assert not (place / "ran").exists()
+    assert (place / "output").read_text() == f"exit-code={2 if words is None else 0}\n"
+    if words is None:
+        assert done.stderr.startswith("args: No closing quotation")
+    else:
+        received = done.stdout.splitlines()
+        assert (received[1], received[6:]) == ("$(touch ran) *.toml", words)
+
+
+@pytest.mark.parametrize("extras", ["postgress", "postgres] other[", "$(touch ran)"])
+def test_the_action_rejects_an_unknown_extra(place: Path, extras: str) -> None:
+    done = run_action_step(place, "Install splitbrain", extras=extras)
+    assert done.returncode == 2
+    assert done.stderr.startswith("extras: unknown extra")
+    assert not (place / "ran").exists()
+
+
 def quoted() -> list[str]:
     """Each command of docs/ci.md."""
     text = (ROOT / "docs" / "ci.md").read_text()
@@ -266,3 +317,18 @@ def test_installing_as_the_templates_do(name: str, place: Path, checkout: Path) 
     done = run(place, text, **variables)
     assert done.returncode == 1, done.stdout + done.stderr
     assert "a bug that is not there" in done.stdout
+
+
+@pytest.mark.deep
+@pytest.mark.processes
+@pytest.mark.skipif(not shutil.which("pg_ctlcluster"), reason="needs PostgreSQL's server")
+def test_the_action_runs_the_postgres_drill_with_its_extra(place: Path, checkout: Path) -> None:
+    installed = run_action_step(
+        place, "Install splitbrain", extras="postgres, redis", action_path=str(checkout)
+    )
+    assert installed.returncode == 0, installed.stderr
+    done = run_action_step(
+        place, "Drill", drill=str(ROOT / "drills" / "postgres.toml"),
+        args="--missing fail --seeds 'my seeds.toml'",
+    )  # fmt: skip
+    assert done.returncode == 0, done.stdout + done.stderr
