@@ -26,7 +26,7 @@ from splitbrain.commands.signals import Signals
 from splitbrain.env.real import RealPacer
 from splitbrain.env.tasks import end_tasks
 from splitbrain.errors import HostError, RequestError
-from splitbrain.http_server import uvicorn_config
+from splitbrain.http_server import listen, uvicorn_config
 
 
 def serve_edge(
@@ -123,7 +123,7 @@ def _open_queue(directory: Path) -> Iterator[Queue]:
 @contextlib.contextmanager
 def _listen(port: int) -> Iterator[socket.socket]:
     try:
-        listener = socket.create_server(("127.0.0.1", port))
+        listener = listen(("127.0.0.1", port))
     except OSError as error:
         reason = os.strerror(error.errno or 0)
         raise HostError(

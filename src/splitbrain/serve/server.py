@@ -16,7 +16,7 @@ import msgspec
 import uvicorn
 
 from splitbrain.errors import HostError, RequestError
-from splitbrain.http_server import uvicorn_config
+from splitbrain.http_server import listen, uvicorn_config
 from splitbrain.results.store_index.index import StoreIndex
 from splitbrain.serve.application import StoreViews, application
 from splitbrain.serve.guards import TOKEN, Access, is_loopback
@@ -118,7 +118,7 @@ def _listen(host: str, port: int) -> socket.socket:
     except (socket.gaierror, UnicodeError) as error:
         raise RequestError(f"--host {host}: this machine knows no such host") from error
     try:
-        return socket.create_server(address[:2], family=family)
+        return listen((str(address[0]), port), family)
     except OSError as error:
         raise HostError(_refusal(host, port, error)) from error
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import multiprocessing
 import os
@@ -15,7 +16,6 @@ from itertools import count
 from multiprocessing.connection import Connection
 from multiprocessing.process import BaseProcess
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -90,6 +90,19 @@ class Proxy:
         assert answer.status < 300, text
         return text
 
+    def status_of(self, method: str, path: str, body: str = "") -> int:
+        with contextlib.closing(HTTPConnection(self._address, timeout=30)) as connection:
+            connection.request(method, path, body)
+            return connection.getresponse().status
+
+    def wait_delivered(self) -> None:
+        while json.loads(self.ask("GET", "/status") or "")["waiting"]:
+            time.sleep(0.05)
+
+    def kill(self) -> None:
+        self.process.kill()
+        self.process.join()
+
     def append(self, number: int) -> bool:
         return self.ask("POST", f"/keys/log?number={number}", f"{number} ") is not None
 
@@ -109,15 +122,48 @@ def test_a_proxy_killed_at_any_step_loses_and_repeats_nothing(pd: str, tmp_path:
         assert proxy.process.exitcode == -signal.SIGKILL, step
     proxy = Proxy(pd, directory)
     assert proxy.append(number)
-    status: dict[str, Any] = {"waiting": 1}
-    while status["waiting"]:
-        time.sleep(0.05)
-        status = json.loads(proxy.ask("GET", "/status") or "")
+    proxy.wait_delivered()
     assert proxy.process.pid is not None
     os.kill(proxy.process.pid, signal.SIGTERM)
     proxy.process.join(30)
     assert proxy.process.exitcode == 0
     proxy = Proxy(pd, directory)
     assert proxy.ask("GET", "/keys/log") == "".join(f"{n} " for n in range(1, number + 1))
-    proxy.process.kill()
-    proxy.process.join()
+    proxy.kill()
+
+
+@pytest.mark.processes
+def test_every_acknowledged_request_reaches_its_own_key(pd: str, tmp_path: Path) -> None:
+    keys = [
+        "%ff",
+        "%fe",
+        "%ef%bf%bd",
+        "%ed%b3%bf",
+        "%c3%a9",
+        "%e9",
+        "a",
+        "a%0a",
+        "a%0ab",
+        "a%00",
+    ]
+    keys += ["a/", "a//b", "a/b", "%25ff", "a%3Fb", "%ff" * 4096]
+    values = {key: str(number) for number, key in enumerate(keys)}
+    values |= {"empty": "", "large": "x" * 2**20, "nested": "[" * 100_000 + "]" * 100_000}
+    with contextlib.ExitStack() as stack:
+        offline = Proxy(pd, tmp_path / "edge", fatal="before-send")
+        stack.callback(offline.kill)
+        offline.ask("PUT", "/keys/%fd", "queued")
+        offline.process.join(30)
+        proxy = Proxy(pd, tmp_path / "edge")
+        stack.callback(proxy.kill)
+        for key, value in values.items():
+            assert proxy.status_of("PUT", f"/keys/{key}", value) == 202, key
+        assert proxy.status_of("PUT", "/keys/a?number=1", "dropped") == 409
+        for query in ("number=0", "numbr=99", "number=98&number=99", "b"):
+            assert proxy.status_of("PUT", f"/keys/a?{query}", "dropped") == 400, query
+        proxy.wait_delivered()
+        reader = Proxy(pd, tmp_path / "reader")
+        stack.callback(reader.kill)
+        values["%fd"] = "queued"
+        assert {key: reader.ask("GET", f"/keys/{key}") for key in values} == values
+        assert reader.status_of("GET", "/keys/%fc") == 404

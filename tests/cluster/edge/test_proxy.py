@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gzip
 import shutil
 import sqlite3
 from collections.abc import Awaitable, Callable
@@ -11,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from splitbrain.cluster.edge import queue as queue_module
 from splitbrain.cluster.edge.core import Answer, Batch
 from splitbrain.cluster.edge.deliver import deliver
 from splitbrain.cluster.edge.proxy import EdgeOptions, EdgeProxy
@@ -148,6 +150,85 @@ def test_an_unknown_outcome_and_a_repeated_number_have_one_effect(device: Device
     device.run(use)
     device.run(wait_delivered)
     assert device.cluster.keys["log"] == b"5 8 "
+
+
+def assert_stale(proxy: EdgeProxy, number: int, value: bytes, key: str = "log") -> None:
+    with pytest.raises(Definite, match=f"stale-number: number {number} is not above"):
+        proxy.write("append", key, value, number=number)
+
+
+def test_only_a_true_retry_may_reuse_a_number(device: Device) -> None:
+    async def write(proxy: EdgeProxy) -> None:
+        assert proxy.write("append", "log", b"a ") == 1
+        proxy.write("append", "log", b"b ", number=3)
+        proxy.write("append", "log", b"c ", number=4)
+        await retry(proxy)
+
+    async def retry(proxy: EdgeProxy) -> None:
+        assert proxy.write("append", "log", b"b ", number=3) == 3
+        assert_stale(proxy, 1, b"a ")  # equal to the unnumbered write, but a new one
+        assert_stale(proxy, 2, b"b ")
+        assert_stale(proxy, 3, b"c ")
+        assert_stale(proxy, 3, b"b ", key="other")
+        with pytest.raises(Definite, match="stale-number"):
+            proxy.write("put", "log", b"b ", number=3)
+        await wait_delivered(proxy)
+
+    device.run(write)
+    device.run(retry)
+    assert device.cluster.keys["log"] == b"a b c "
+
+
+def test_receipts_are_limited(device: Device, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(queue_module, "RECEIPTS_MAX", 2)
+
+    async def write(proxy: EdgeProxy) -> None:
+        for number in (1, 2, 3):
+            proxy.write("append", "log", b"x", number=number)
+        await retry(proxy)
+
+    async def retry(proxy: EdgeProxy) -> None:
+        assert_stale(proxy, 1, b"x")
+        assert proxy.write("append", "log", b"x", number=2) == 2
+
+    device.run(write)
+    device.run(retry)
+
+
+def test_the_retry_of_a_write_lost_to_damage_is_not_acknowledged(device: Device) -> None:
+    async def write(proxy: EdgeProxy) -> None:
+        for number in (1, 2, 3):
+            proxy.write("append", "log", b"%d " % number, number=number)
+
+    async def retry(proxy: EdgeProxy) -> None:
+        assert_stale(proxy, 2, b"2 ")
+        assert proxy.write("append", "log", b"3 ", number=3) == 3
+        await wait_delivered(proxy)
+
+    device.run(write)
+    device.path.write_bytes(device.path.read_bytes().replace(b"log2 ", b"log7 "))
+    device.run(retry)
+    device.run(retry)  # with the queue that has replaced the damaged one
+    assert device.cluster.keys["log"] == b"1 3 "
+
+
+def test_a_queue_of_the_previous_release_is_delivered_whole(device: Device) -> None:
+    """Version 0.1.0 wrote the file: write 1 was delivered, and 2, 5, 6 and 7 are pending."""
+    fixture = Path(__file__).with_name("queue_without_receipts.db.gz")
+    device.path.write_bytes(gzip.decompress(fixture.read_bytes()))
+    device.cluster.keys = {"log": b"1 ", "gone": b"x", "splitbrain-edge/old": b"1 writer"}
+
+    async def use(proxy: EdgeProxy) -> None:
+        assert (proxy.status().identity, proxy.status().damage) == ("old", "")
+        assert proxy.write("append", "log", b"2 ", number=2) == 2
+        assert_stale(proxy, 7, b"new ")
+        proxy.write("append", "log", b"8 ", number=8)
+        await wait_delivered(proxy)
+
+    device.run(use)
+    device.run(use)
+    del device.cluster.keys["splitbrain-edge/old"]
+    assert device.cluster.keys == {"log": b"1 2 7 8 ", "größe": b"\xff"}
 
 
 def test_a_full_queue_refuses_and_keeps_what_it_has(device: Device) -> None:

@@ -25,6 +25,16 @@ BATCH_BYTES_MAX: Final = 1 << 20
 CACHED_MAX: Final = 10_000
 
 
+def key_bytes(key: str) -> bytes:
+    """The bytes of a key, in whose text lone surrogates stand for bytes that are not UTF-8."""
+    return key.encode(errors="surrogateescape")
+
+
+def key_text(data: bytes) -> str:
+    """The inverse of ``key_bytes``."""
+    return data.decode(errors="surrogateescape")
+
+
 class Write(msgspec.Struct, frozen=True):
     """A write of the device; the writes of a queue are ordered by their numbers."""
 

@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 from splitbrain.cluster.client.options import TxnOptions
 from splitbrain.cluster.client.txn import Transaction
 from splitbrain.cluster.connection import Client, connect
-from splitbrain.cluster.edge.core import Answer, Batch
+from splitbrain.cluster.edge.core import Answer, Batch, key_bytes
 from splitbrain.cluster.edge.deliver import deliver
 from splitbrain.cluster.rpc.tls import Tls
 
@@ -62,10 +62,10 @@ class _Keys:
         self._txn = txn
 
     async def get(self, key: str) -> bytes | None:
-        return await self._txn.get(key.encode())
+        return await self._txn.get(key_bytes(key))
 
     async def put(self, key: str, value: bytes) -> None:
-        await self._txn.put(key.encode(), value)
+        await self._txn.put(key_bytes(key), value)
 
     async def delete(self, key: str) -> None:
-        await self._txn.delete(key.encode())
+        await self._txn.delete(key_bytes(key))

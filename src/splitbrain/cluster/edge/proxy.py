@@ -132,22 +132,30 @@ class EdgeProxy:
             action: what to do with the key.
             key: the key.
             value: the value to put or append.
-            number: a number that the device chooses, greater than that of its previous write.  A number
-                that was already accepted is not accepted again.  So a device can repeat a write until
-                it is acknowledged, and only then send the next one.
+            number: a number that the device chooses, greater than that of its previous write.  The same
+                write with the same number is acknowledged again, and has no second effect.  So a device
+                can repeat a write until it is acknowledged, and only then send the next one.
 
         Raises:
-            Definite: ``queue-full``, ``queue-failed``, ``queue-damaged``: it will not happen.
+            Definite: ``stale-number``, ``queue-full``, ``queue-failed``, ``queue-damaged``: the write
+                is rejected.
         """
         self._reached("write-asked")
-        if 0 < number <= self._core.last_number:
-            return number
+        last_number = self._core.last_number
+        write = Write(number or last_number + 1, action, key, value)
+        if write.number <= last_number:
+            if self._queue.has_receipt(write):
+                return number
+            raise Definite(
+                "stale-number",
+                f"number {number} is not above the last one, {last_number}, and this is not a retry "
+                f"of a recent write; give a new write a number above {last_number}",
+            )
         if self._damage:
             raise Definite("queue-damaged", self._damage)
         if self._core.pending_count >= self._options.waiting_max:
             raise Definite("queue-full", f"{self._core.pending_count} writes wait for a link")
-        write = Write(number or self._core.last_number + 1, action, key, value)
-        self._queue.add(self._core.identity, write)
+        self._queue.add(self._core.identity, write, with_receipt=bool(number))
         self._reached("write-queued")
         self._core.add(write)
         self._has_work.set()
