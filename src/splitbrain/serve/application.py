@@ -24,10 +24,12 @@ from starlette.requests import Request
 from starlette.responses import FileResponse, RedirectResponse, Response
 from starlette.routing import Route
 
-from splitbrain.errors import SplitbrainError
+from splitbrain.errors import MalformedFile, SplitbrainError
+from splitbrain.nesting import refuse_deep_nesting
 from splitbrain.results.compare import compare_runs, comparison_page
 from splitbrain.results.store_index.entry import StoreEntry
 from splitbrain.results.store_index.index import SearchPage, StoreIndex
+from splitbrain.results.store_index.links import check_run_links
 from splitbrain.results.trends import trend_page
 from splitbrain.serve.guards import Access, Guards
 from splitbrain.serve.live_run import LiveRuns
@@ -100,7 +102,8 @@ class StoreViews:
         self._live_runs.forget(directory)
         if "part" in request.query_params:
             return Response(status_code=204)
-        pages = [name for name in _PAGES if (directory / name).is_file()]
+        real_paths = {name: self._files.real_path(f"{path}/{name}") for name in _PAGES}
+        pages = [name for name, real in real_paths.items() if real and real.is_file()]
         listing = self._files.listing(directory)
         return page("entry.html.j2", entry=entry, listing=listing, pages=pages)
 
@@ -114,8 +117,10 @@ class StoreViews:
 
     def _live_page(self, request: Request, directory: Path, entry: StoreEntry) -> Response:
         try:
-            live, problem = self._live_runs.follow(directory).status(), ""
-        except (OSError, ValueError, msgspec.MsgspecError) as error:
+            check_run_links(self._files.root, directory)
+            with refuse_deep_nesting(directory / "history.jsonl"):
+                live, problem = self._live_runs.follow(directory).status(), ""
+        except (OSError, ValueError, msgspec.MsgspecError, MalformedFile) as error:
             live, problem = None, f"Its history cannot be followed: {error}"
         context: dict[str, Any] = {"entry": entry, "live": live, "problem": problem}
         if "part" in request.query_params:
@@ -150,6 +155,8 @@ class StoreViews:
         if first is None or second is None:
             return _not_found(f"There is no run {paths[first is not None]} in this store.")
         try:
+            for path in (first, second):
+                check_run_links(self._files.root, path if path.is_dir() else path.parent)
             comparison = compare_runs(first, second)
         except SplitbrainError as error:
             return problem_page(422, "They cannot be compared", str(error))

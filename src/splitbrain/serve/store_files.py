@@ -13,6 +13,7 @@ from typing import Final
 
 import msgspec
 
+from splitbrain.results.store_index.links import resolve_inside
 from splitbrain.results.text import count, utc_text
 
 _LISTED_MAX: Final = 2000
@@ -56,12 +57,8 @@ class StoreFiles:
 
     def real_path(self, path: str) -> Path | None:
         """The real path of a regular file or a directory; None if there is none in the store."""
-        try:
-            resolved = Path(os.path.realpath(self.root / path.lstrip("/")))
-            is_inside = resolved == self.root or self.root in resolved.parents
-            return resolved if is_inside and (resolved.is_file() or resolved.is_dir()) else None
-        except (OSError, ValueError):  # a name too long, or with a NUL
-            return None
+        resolved = resolve_inside(self.root, self.root / path.lstrip("/"))
+        return resolved if resolved and (resolved.is_file() or resolved.is_dir()) else None
 
     def store_path(self, real_path: Path) -> str:
         """The inverse of ``real_path``: the path in the store; empty for the store itself."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import threading
 from collections.abc import Sequence
 from pathlib import Path
@@ -11,6 +12,7 @@ import msgspec
 from splitbrain.results.runs import is_at_work
 from splitbrain.results.store_index.cache import Cache, IndexedEntry
 from splitbrain.results.store_index.entry import StoreEntry
+from splitbrain.results.store_index.links import leads_out
 from splitbrain.results.store_index.query import BadQuery, matches, parse, text_of
 from splitbrain.results.store_index.reading import read_entry
 from splitbrain.results.store_index.walk import Location, Walk
@@ -58,7 +60,9 @@ class _LazyEntry:
         entry = indexed.entry
         if entry.verdict or entry.kind not in ("run", "drill", "experiment"):
             return indexed
-        if not is_at_work(self._store / entry.path):
+        directory = self._store / entry.path
+        locks = (directory / "logs", directory / "runs")
+        if any(leads_out(self._store, lock) for lock in locks) or not is_at_work(directory):
             return indexed
         entry = msgspec.structs.replace(entry, running=True, problem="")
         return IndexedEntry(self.location, entry, text_of(entry))
@@ -80,7 +84,7 @@ class StoreIndex:
     """
 
     def __init__(self, store: Path, *, cache: Path | None = None) -> None:
-        self._store = store
+        self._store = Path(os.path.realpath(store))
         self._cache = Cache(store, cache)
         self._cached: Sequence[IndexedEntry] = ()
         self._by_path: dict[str, _LazyEntry] | None = None

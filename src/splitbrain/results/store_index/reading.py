@@ -25,6 +25,7 @@ from splitbrain.results.hunts import Finding
 from splitbrain.results.run_result import RunResult
 from splitbrain.results.runs import read_spec
 from splitbrain.results.store_index.entry import StoreEntry
+from splitbrain.results.store_index.links import LEADS_OUT, leads_out, resolve_inside
 from splitbrain.results.store_index.walk import Location
 from splitbrain.results.text import plural
 from splitbrain.results.verdict_text import verdict_sentence
@@ -37,7 +38,10 @@ NEVER_ENDED: Final = "it never ended"
 
 
 def read_entry(store: Path, location: Location) -> StoreEntry:
-    """The entry at a location; of kind ``unreadable`` if it is damaged, or of a newer version."""
+    """The entry at a location; of kind ``unreadable`` if it is damaged, or of a newer version.
+
+    ``store`` is a real path.  No file outside of it is read.
+    """
     directory = store / location.path
     entry = StoreEntry(
         kind=location.kind,
@@ -49,7 +53,9 @@ def read_entry(store: Path, location: Location) -> StoreEntry:
     if location.kind == "unreadable":
         return entry
     try:
-        fields = _READERS[location.kind](directory)
+        if resolve_inside(store, directory) is None:  # replaced since it was found
+            raise _Unreadable("it is no longer in the results directory")
+        fields = _READERS[location.kind](_Files(store, directory))
     except _Unreadable as why:
         return msgspec.structs.replace(entry, kind="unreadable", problem=str(why))
     except OSError as error:
@@ -60,6 +66,25 @@ def read_entry(store: Path, location: Location) -> StoreEntry:
 
 class _Unreadable(Exception):
     """A file cannot be read; the message says why."""
+
+
+class _Files(msgspec.Struct, frozen=True):
+    """The files of a directory in the store."""
+
+    store: Path
+    directory: Path
+
+    def path(self, name: str) -> Path:
+        """The path of a file; raises _Unreadable if it leads out of the store."""
+        path = self.directory / name
+        if leads_out(self.store, path):
+            raise _Unreadable(f"{name} {LEADS_OUT}")
+        return path
+
+    def has(self, name: str) -> bool:
+        """Whether it is a regular file in the store."""
+        path = self.directory / name
+        return not leads_out(self.store, path) and path.is_file()
 
 
 def _decode(path: Path, kind: type[_T]) -> _T:
@@ -99,15 +124,16 @@ class _RunResult(msgspec.Struct):
     checkers: _Checkers = _Checkers()
 
 
-def _run_fields(directory: Path) -> dict[str, Any]:
+def _run_fields(files: _Files) -> dict[str, Any]:
+    directory = files.directory
     try:
-        spec = read_spec(directory / "spec.json")
+        spec = read_spec(files.path("spec.json"))
     except MalformedFile as error:
         raise _Unreadable(f"spec.json: {error.problem}") from error
     except NewerStore as error:
         raise _Unreadable(str(error).removeprefix(f"{directory}: ")) from error
     names = os.listdir(directory)
-    job = read_ci_job(directory) if CI_FILE in names else None
+    job = read_ci_job(directory) if CI_FILE in names and files.has(CI_FILE) else None
     fields = {
         "name": spec.workload,
         "system": spec.system,
@@ -117,13 +143,13 @@ def _run_fields(directory: Path) -> dict[str, Any]:
         "bug": ", ".join(spec.bugs),
         "settings": _settings_text(spec),
         "commit": "" if job is None else job.commit,
-        "duration_s": _last_time_s(directory / "history.jsonl"),
-        "has_report": "report.html" in names,
+        "duration_s": _last_time_s(files),
+        "has_report": files.has("report.html"),
     }
     if "result.json" not in names:
         return {**fields, "problem": NEVER_ENDED}
     try:
-        return fields | _result_fields(directory / "result.json", spec)
+        return fields | _result_fields(files.path("result.json"), spec)
     except _Unreadable as why:
         return {**fields, "problem": str(why)}
 
@@ -176,22 +202,22 @@ class _Event(msgspec.Struct):
     time_ns: int
 
 
-def _last_time_s(history: Path) -> float:
+def _last_time_s(files: _Files) -> float:
     """The time of the last event; 0 if it cannot be read."""
     try:
-        with history.open("rb") as file:
+        with files.path("history.jsonl").open("rb") as file:
             file.seek(max(0, os.fstat(file.fileno()).st_size - _TAIL_BYTES))
             last_line = file.read().rpartition(b"\n")[0].rpartition(b"\n")[2]
         return decode_record(last_line, _Event).time_ns / 1e9
-    except (OSError, msgspec.MsgspecError):
+    except (OSError, msgspec.MsgspecError, _Unreadable):
         return 0.0
 
 
 # --- drills, experiments, hunts -------------------------------------------------------------------
 
 
-def _drill_fields(directory: Path) -> dict[str, Any]:
-    record = _decode(directory / "drill.json", DrillRecord)
+def _drill_fields(files: _Files) -> dict[str, Any]:
+    record = _decode(files.path("drill.json"), DrillRecord)
     scenarios = [scenario for scenario in record.scenarios if is_in_shard(scenario)]
     faults = dict.fromkeys(fault for scenario in scenarios for fault in scenario.nemesis)
     return {
@@ -204,7 +230,7 @@ def _drill_fields(directory: Path) -> dict[str, Any]:
         "commit": "" if record.ci is None else record.ci.commit,
         "duration_s": record.seconds,
         "operations": sum(run.operations for scenario in scenarios for run in scenario.runs),
-        "has_report": (directory / "index.html").is_file(),
+        "has_report": files.has("index.html"),
         "problem": "" if record.finished else NEVER_ENDED,
     }
 
@@ -222,10 +248,10 @@ def _drill_verdict(record: DrillRecord) -> str:
     return "unknown" if worst == "unknown" or has_left_out else "passed"
 
 
-def _experiment_fields(directory: Path) -> dict[str, Any]:
+def _experiment_fields(files: _Files) -> dict[str, Any]:
     from splitbrain.results.experiment import outcome_text  # loads numpy
 
-    record = _decode(directory / "experiment.json", ExperimentRecord)
+    record = _decode(files.path("experiment.json"), ExperimentRecord)
     runs = [run for arm in record.arms for run in arm.runs]
     verdicts = {0: "passed", 3: "unknown"}
     return {
@@ -237,7 +263,7 @@ def _experiment_fields(directory: Path) -> dict[str, Any]:
         "commit": "" if record.ci is None else record.ci.commit,
         "duration_s": sum(run.seconds for run in runs),
         "operations": sum(run.operations for run in runs),
-        "has_report": (directory / "index.html").is_file(),
+        "has_report": files.has("index.html"),
         "problem": "" if record.finished else NEVER_ENDED,
     }
 
@@ -250,13 +276,13 @@ class _Hunts(msgspec.Struct):
     findings: Mapping[str, Finding] = {}
 
 
-def _hunt_fields(directory: Path) -> dict[str, Any]:
-    hunts = _decode(directory / "hunt.json", _Hunts)
+def _hunt_fields(files: _Files) -> dict[str, Any]:
+    hunts = _decode(files.path("hunt.json"), _Hunts)
     findings = [finding for finding in hunts.findings.values() if not finding.gone]
     latest = max(findings, key=lambda finding: finding.last_seen, default=None)
     sentence = f"{plural(hunts.runs, 'run')}: {plural(len(findings), 'finding')}"
     return {
-        "name": directory.name,
+        "name": files.directory.name,
         # Runs without a finding may have been undecided, so there is no verdict "valid".
         "verdict": "invalid" if findings else "",
         "sentence": sentence if latest is None else f"{sentence}; {latest.sentence}",
@@ -265,7 +291,7 @@ def _hunt_fields(directory: Path) -> dict[str, Any]:
     }
 
 
-_READERS: Final[Mapping[str, Callable[[Path], dict[str, Any]]]] = {
+_READERS: Final[Mapping[str, Callable[[_Files], dict[str, Any]]]] = {
     "run": _run_fields,
     "drill": _drill_fields,
     "experiment": _experiment_fields,

@@ -8,12 +8,14 @@ Each location has a *fingerprint* that changes with its content.  It consists of
 the directory, whose ctime changes when a file in it is replaced, and of the file with the verdict,
 which may have been overwritten in place.  Copying or unpacking files never sets a ctime back.  If a
 location has changed within the last seconds, it may change again within the same tick of a coarse
-clock.  Then it has no fingerprint, and is read again next time.
+clock.  Then it has no fingerprint, and is read again next time.  The same holds if the file is a link,
+whose target can change unnoticed.
 """
 
 from __future__ import annotations
 
 import os
+import stat
 import time
 from collections.abc import Iterable, Mapping
 from pathlib import Path
@@ -86,7 +88,9 @@ class Walk:
         return item_locations or self._locations_below("", "", DEPTH_MAX)
 
     def _locations_below(self, parent: str, part_of: str, depth: int) -> list[Location]:
-        """The locations in a directory that only holds others."""
+        """The locations in a directory that only holds others; links are not followed."""
+        if parent and os.path.islink(f"{self._store}/{parent}"):
+            return []
         try:
             with os.scandir(f"{self._store}/{parent}") as entries:
                 directories = [
@@ -173,13 +177,14 @@ class Walk:
         time_s: float | None,
     ) -> Location:
         """The location; ``earlier`` itself if nothing has changed."""
+        is_link = False
         for name in _WATCHED_FILES[kind]:
             try:
-                status = os.stat(f"{self._store}/{path}/{name}")
+                status = os.lstat(f"{self._store}/{path}/{name}")
             except OSError:
                 continue
             fingerprint = (*fingerprint, status.st_ctime_ns, status.st_ino, status.st_size)
-            written_s = status.st_mtime
+            written_s, is_link = status.st_mtime, stat.S_ISLNK(status.st_mode)
             break
         else:
             written_s = 0.0
@@ -194,7 +199,7 @@ class Walk:
             kind=kind,
             part_of=part_of,
             time_s=written_s if time_s is None else time_s,
-            fingerprint=fingerprint if is_settled else (),
+            fingerprint=fingerprint if is_settled and not is_link else (),
         )
 
 
