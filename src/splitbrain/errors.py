@@ -364,7 +364,7 @@ def _user_location(exc: BaseException) -> str | None:
     while trace is not None:
         frames.append(trace.tb_frame)
         file = trace.tb_frame.f_code.co_filename
-        if _is_user_file(file):
+        if is_user_file(file):
             location = f"{Path(file).name}:{trace.tb_lineno}"
         trace = trace.tb_next
     if location is not None:
@@ -378,7 +378,7 @@ def _user_location(exc: BaseException) -> str | None:
     return next((location for class_ in classes if (location := _class_location(class_))), None)
 
 
-def _is_user_file(file: str) -> bool:
+def is_user_file(file: str) -> bool:
     """Whether a file belongs neither to splitbrain, nor to Python, nor to an installed package."""
     return not file.startswith(
         (_PACKAGE_DIRECTORY + os.sep, _STANDARD_LIBRARY, "<")
@@ -390,7 +390,7 @@ def _class_location(class_: type) -> str | None:
     import inspect
 
     file = getattr(sys.modules.get(class_.__module__), "__file__", None)
-    if file is None or not _is_user_file(file):
+    if file is None or not is_user_file(file):
         return None
     try:
         return f"{Path(file).name}:{inspect.getsourcelines(class_)[1]}"

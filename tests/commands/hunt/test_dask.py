@@ -2,8 +2,13 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
+import os
 import re
+import shlex
+import shutil
+import signal
 import subprocess
 import sys
 import time
@@ -12,10 +17,14 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 import pytest
+from click.testing import CliRunner
 from msgspec.structs import replace
 
+import splitbrain
+from splitbrain.cli import main
 from splitbrain.commands.drill.matrix import Catalogs
 from splitbrain.commands.hunt import dask_workers
+from splitbrain.commands.hunt.code_digest import own_code
 from splitbrain.commands.hunt.dask_workers import DaskWorkers, check_address
 from splitbrain.commands.hunt.tasks import Outcome, Run, Shrink, perform
 from splitbrain.commands.hunt.workers import LocalWorkers
@@ -122,6 +131,99 @@ def connect_when_ready(
         time.sleep(0.2)
 
 
+@contextlib.contextmanager
+def dask(arguments: list[str], directory: Path) -> Iterator[subprocess.Popen[bytes]]:
+    """A Dask process that imports modules from ``directory`` first."""
+    process = subprocess.Popen(
+        [sys.executable, "-m", "dask", *arguments],
+        cwd=directory,
+        env={**os.environ, "PYTHONPATH": str(directory)},
+        stderr=subprocess.DEVNULL,
+        start_new_session=True,
+    )
+    try:
+        yield process
+    finally:
+        os.killpg(process.pid, signal.SIGKILL)
+        process.wait()
+
+
+def worker_arguments(address: str) -> list[str]:
+    options = "--host 127.0.0.1 --dashboard-address 127.0.0.1:0 --nthreads 1 --no-nanny"
+    return ["worker", address, *options.split()]
+
+
+def test_a_worker_with_other_code_is_rejected_also_if_it_joins_later(
+    cluster: Cluster, tmp_path: Path
+) -> None:
+    other = tmp_path / "other"
+    shutil.copytree(Path(splitbrain.__file__).parent, other / "splitbrain")
+    changed = other / "splitbrain" / "cluster" / "raft" / "core.py"
+    original = changed.read_text()
+    changed.write_text(f"{original}# changed\n")
+    differs = r"splitbrain's code differs on the worker tcp://127\.0\.0\.1:"
+    with LocalWorkers(1) as local_workers, contextlib.ExitStack() as stack:
+        workers = stack.enter_context(connect_when_ready(cluster, local_workers))
+        wait_until(lambda: workers.free == 2)
+        for process in cluster.workers:
+            process.kill()
+        wait_until(lambda: workers.free == 0)
+        stack.enter_context(dask(worker_arguments(cluster.address), other))
+        wait_until(lambda: workers.free == 1)
+        workers.submit(Run(1, FAILING))
+        with pytest.raises(HostError, match=differs):
+            wait_until(lambda: workers.outcomes(0.2))
+        changed.write_text(original)  # the worker has not been restarted
+        result = CliRunner().invoke(
+            main, ["hunt", "--dask", cluster.address, "--store", str(other)]
+        )
+        assert result.exit_code == 4
+        assert re.search(differs, result.output)
+
+
+def test_plugins_and_their_modules_are_compared(tmp_path: Path) -> None:
+    plugin, module = tmp_path / "plugin.py", tmp_path / "my_helper.py"
+    plugin.write_text(f"import sys; sys.path.append({str(tmp_path)!r}); import my_helper, csv")
+    module.write_text("RETRIES = 1")
+    load = [str(plugin)]
+    code = own_code(load)
+    assert list(code.modules) == ["my_helper"]
+    assert code.difference(own_code(load), "w") == ""
+    module.write_text("RETRIES = 2")
+    assert "module my_helper differs on the worker w" in code.difference(own_code(load), "w")
+    module.unlink()
+    assert "module my_helper is missing" in code.difference(own_code(load), "w")
+    plugin.write_text("")
+    assert "plugin.py differs" in code.difference(own_code(load), "w")
+
+
+def test_the_documented_commands_listen_only_on_loopback(tmp_path: Path) -> None:
+    import psutil
+
+    page = (Path(__file__).parents[3] / "docs" / "hunting.md").read_text()
+    commands = [shlex.split(line)[1:] for line in page.splitlines() if line.startswith("dask ")]
+    assert len(commands) == 4
+    for command in commands:
+        assert command[command.index("--dashboard-address") + 1].startswith("127.0.0.1:")
+    file = tmp_path / "scheduler.json"
+    scheduler = [word.replace(":8787", ":0") for word in commands[0]]
+    with dask([*scheduler, "--port", "0", "--scheduler-file", str(file)], tmp_path) as first:
+        wait_until(lambda: file.exists() and file.read_text().endswith("}"))
+        address = json.loads(file.read_text())["address"]
+        worker = ["worker", address, *commands[1][2:], "--nworkers", "1"]
+        with dask(worker, tmp_path) as second, LocalWorkers(1) as local_workers:
+            with connect_when_ready(Cluster(address, []), local_workers):
+                parents = [psutil.Process(process.pid) for process in (first, second)]
+            hosts = [
+                connection.laddr.ip
+                for process in (*parents, *parents[1].children(recursive=True))
+                for connection in process.net_connections()
+                if connection.status == psutil.CONN_LISTEN
+            ]
+    assert len(hosts) >= 4
+    assert set(hosts) == {"127.0.0.1"}
+
+
 def test_a_plug_in_that_workers_lack_is_named(
     cluster: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -168,7 +270,7 @@ def test_a_cluster_that_would_make_other_runs_is_refused(
             return versions
 
     with pytest.raises(HostError, match=re.escape(words)):
-        dask_workers._refuse_incompatible(Client(), "tls://a:1", ())
+        dask_workers._check_versions(Client(), "tls://a:1")
 
 
 def test_without_a_scheduler_that_is_said(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -5,7 +5,7 @@
     its outcome, as JSON <-----------------------------------
 
 Runs with a report are made on this machine, where the user can open it: a spec repeats the simulation.
-Dask gives the task of a lost worker to another one.
+Dask gives the task of a lost worker to another one.  A worker with other code ends the hunt.
 """
 
 from __future__ import annotations
@@ -24,6 +24,7 @@ import msgspec
 
 from splitbrain.checkers.verdict import UNKNOWN
 from splitbrain.commands.hunt import remote
+from splitbrain.commands.hunt.code_digest import own_code
 from splitbrain.commands.hunt.tasks import Outcome, Task, outcome_of_error
 from splitbrain.commands.hunt.workers import LocalWorkers
 from splitbrain.errors import HostError, RequestError
@@ -84,6 +85,7 @@ class DaskWorkers:
         self.address = address
         self._local_workers = local_workers
         self._hunt_id = secrets.token_hex(8)
+        self._code = msgspec.json.encode(own_code(load))
         self._client = _connect(address)
         self._threads = 0
         self._counted_s = -_COUNT_INTERVAL_S
@@ -93,10 +95,29 @@ class DaskWorkers:
         self._local_tasks: deque[Task] = deque()
         """Tasks that write files, and so run on this machine."""
         try:
-            _refuse_incompatible(self._client, address, load)
+            if not self._client.nthreads():
+                raise HostError(f"{address}: no workers; start some with dask worker {address}")
+            self._check_workers()
         except BaseException:
             self._client.close()
             raise
+
+    def _check_workers(self) -> None:
+        """Raise HostError if a worker would not make the same runs as this machine."""
+        _check_versions(self._client, self.address)
+        results = self._client.run(
+            remote.difference, self._hunt_id, self._code, on_error="return"
+        )
+        for name, result in results.items():
+            if isinstance(result, OSError):  # the worker has just left
+                continue
+            if isinstance(result, BaseException):
+                raise HostError(
+                    f"the code on the worker {name} cannot be compared ({result!r}); install the "
+                    "code of this machine there, and restart the worker"
+                )
+            if result:
+                raise HostError(result)
 
     @property
     def lost(self) -> bool:
@@ -121,6 +142,7 @@ class DaskWorkers:
             remote.carry_out,
             self._hunt_id,
             msgspec.json.encode(task),
+            self._code,
             key=f"splitbrain-{self._hunt_id}-{task.number}",
         )
         self._remote_tasks[task.number] = (future, task)
@@ -132,10 +154,28 @@ class DaskWorkers:
             while True:
                 number = self._ended_numbers.get(timeout=0 if outcomes else timeout_s)
                 if number in self._remote_tasks:
-                    outcomes.append(_outcome_of(*self._remote_tasks.pop(number)))
+                    outcomes.append(self._outcome_of(*self._remote_tasks.pop(number)))
         while self._local_tasks and self._local_workers.free:
             self._local_workers.submit(self._local_tasks.popleft())
         return outcomes + self._local_workers.outcomes(0)
+
+    def _outcome_of(self, future: Any, task: Task) -> Outcome:
+        """The outcome of a finished task; raises HostError if its worker has other code."""
+        from distributed import KilledWorker
+
+        try:
+            if future.status not in ("cancelled", "lost"):
+                return _DECODER.decode(future.result())
+        except remote.CodeDiffers as error:
+            raise HostError(str(error)) from error
+        except KilledWorker:
+            pass  # as were all workers to which Dask gave the task afterwards
+        except Exception as error:  # noqa: BLE001 - a hunt goes on whatever breaks
+            with contextlib.suppress(OSError):  # the connection has just ended
+                self._check_workers()  # one that has joined may be unable to compare its code
+            return outcome_of_error(task, error)
+        reason = "its worker was lost"
+        return Outcome(number=task.number, verdict=UNKNOWN, reason=reason, sentence=reason)
 
     def give_up(self) -> None:
         with contextlib.suppress(Exception):  # a scheduler that is gone has nothing to end
@@ -155,20 +195,6 @@ class DaskWorkers:
         self._client.close()
 
 
-def _outcome_of(future: Any, task: Task) -> Outcome:
-    from distributed import KilledWorker
-
-    try:
-        if future.status not in ("cancelled", "lost"):
-            return _DECODER.decode(future.result())
-    except KilledWorker:
-        pass  # as were all workers to which Dask gave the task afterwards
-    except Exception as error:  # noqa: BLE001 - a hunt goes on whatever breaks
-        return outcome_of_error(task, error)
-    reason = "its worker was lost"
-    return Outcome(number=task.number, verdict=UNKNOWN, reason=reason, sentence=reason)
-
-
 def _connect(address: str) -> Any:
     from distributed import Client, Security
 
@@ -184,11 +210,9 @@ def _connect(address: str) -> Any:
         raise HostError(f"no Dask scheduler answers at {address}: {reason}") from error
 
 
-def _refuse_incompatible(client: Any, address: str, load: Sequence[str]) -> None:
-    """Refuse a cluster that cannot make the same runs."""
+def _check_versions(client: Any, address: str) -> None:
+    """Raise HostError if the scheduler or a worker has another version of splitbrain or Python."""
     versions = client.get_versions(packages=["splitbrain"])
-    if not versions["workers"]:
-        raise HostError(f"{address}: no workers; start some with dask worker {address}")
     own_versions = _versions_of(versions["client"])
     for name, host in {
         f"the scheduler {address}": versions["scheduler"],
@@ -196,12 +220,6 @@ def _refuse_incompatible(client: Any, address: str, load: Sequence[str]) -> None
     }.items():
         if _versions_of(host) != own_versions:
             raise HostError(f"{name} has {_versions_of(host)}; this machine has {own_versions}")
-    own_digests = remote.digests(load)
-    for name, digests in client.run(remote.digests, load).items():
-        for path in load:
-            if digests[path] != own_digests[path]:
-                difference = "differs" if digests[path] else "is missing"
-                raise HostError(f"the plug-in file {path} {difference} on the worker {name}")
 
 
 def _versions_of(host: dict[str, Any]) -> str:

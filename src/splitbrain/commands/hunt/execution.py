@@ -24,7 +24,7 @@ from splitbrain.commands.hunt.tasks import Outcome, Report, Run, Shrink, Task, c
 from splitbrain.commands.hunt.workers import Workers
 from splitbrain.commands.judge import worst_exit
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.errors import SplitbrainError
+from splitbrain.errors import HostError, SplitbrainError
 from splitbrain.results.hunts import Cause, Finding
 
 _POLL_S = 0.2
@@ -176,19 +176,25 @@ class Hunt:
         return self._clock() - self._begin_s
 
     def run(self) -> HuntResult:
-        """Hunt until the time is over, or the user stops it."""
+        """Hunt until the time is over, or the user stops it.
+
+        Raises:
+            HostError: the workers cannot continue; the results so far are saved.
+        """
         self._try_again(self._knowledge.findings.values())
         while not self._is_over():
             self._assign_tasks()
-            for outcome in self._workers.outcomes(_POLL_S):
+            try:
+                outcomes = self._workers.outcomes(_POLL_S)
+            except HostError:
+                self._finish()
+                raise
+            for outcome in outcomes:
                 self._handle_outcome(outcome)
             self._reporter.progress(self._figures())
             if self._clock() - self._saved_s > _SAVE_S:
                 self._save()
-        self._workers.give_up()
-        for finding in self._followups.values():
-            self._report_finding(finding)
-        self._save()
+        self._finish()
         return HuntResult(
             own=self._own_knowledge,
             total=self._knowledge,
@@ -196,6 +202,12 @@ class Hunt:
             interrupted=self._is_stopped(),
             saved=not self._complaint,
         )
+
+    def _finish(self) -> None:
+        self._workers.give_up()
+        for finding in self._followups.values():
+            self._report_finding(finding)
+        self._save()
 
     # --- what to do next --------------------------------------------------------------------------
 

@@ -1,0 +1,123 @@
+"""Digests of the code that a hunt's simulations run, to compare this machine with Dask workers.
+
+Different code makes different runs from the same spec, even if its version string is the same.  The
+digests cover splitbrain's Python files, the plugin files, and the modules that plugins import from
+outside of installed packages.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+import sys
+from collections.abc import Mapping, Sequence
+from multiprocessing.connection import Connection
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+import splitbrain
+from splitbrain.commands.worker_process import WorkerProcess, requests_of
+from splitbrain.errors import PluginError, is_user_file
+from splitbrain.loading import load_module
+
+_PACKAGE: Final = Path(splitbrain.__file__).parent
+
+
+class Code(msgspec.Struct, frozen=True, kw_only=True):
+    """The code of one machine.
+
+    Attributes:
+        python: the minor version, such as 3.12.
+        package: the digest of splitbrain.
+        plugins: digests by path; empty for a missing file.
+        modules: digests of the modules that the plugins import, by name.
+    """
+
+    python: str
+    package: str
+    plugins: Mapping[str, str]
+    modules: Mapping[str, str]
+
+    def difference(self, other: Code, worker: str) -> str:
+        """How the code of a worker differs from this code; empty if it does not."""
+        if other.python != self.python:
+            return (
+                f"the worker {worker} has Python {other.python}; this machine has {self.python}"
+            )
+        if other.package != self.package:
+            return (
+                f"splitbrain's code differs on the worker {worker}; install the code of this machine "
+                "there, and restart the worker"
+            )
+        for label, own_digests, digests in (
+            ("the plug-in file", self.plugins, other.plugins),
+            ("the plugins' module", self.modules, other.modules),
+        ):
+            for name, own_digest in own_digests.items():
+                if digests.get(name) != own_digest:
+                    problem = "differs" if digests.get(name) else "is missing"
+                    return f"{label} {name} {problem} on the worker {worker}"
+        return ""
+
+
+def own_code(load: Sequence[str]) -> Code:
+    """The code of this machine, which workers must have."""
+    files = imported_files(load)
+    return read_code(load, {name: file for name, file in files.items() if is_user_file(file)})
+
+
+def read_code(load: Sequence[str], module_files: Mapping[str, str]) -> Code:
+    """The code as it is on disk now."""
+    return Code(
+        python=f"{sys.version_info.major}.{sys.version_info.minor}",
+        package=package_digest(),
+        plugins={path: _file_digest(path) for path in load},
+        modules={name: _file_digest(file) for name, file in module_files.items()},
+    )
+
+
+def package_digest() -> str:
+    """The digest of splitbrain's Python files, without generated ones, which vary by build tool."""
+    digests = (
+        f"{path.relative_to(_PACKAGE)} {_file_digest(path)}\n"
+        for path in _PACKAGE.rglob("*.py")
+        if not path.stem.endswith(("_pb2", "_pb2_grpc"))
+    )
+    return hashlib.sha256("".join(sorted(digests)).encode()).hexdigest()
+
+
+def _file_digest(path: str | Path) -> str:
+    try:
+        return hashlib.sha256(Path(path).read_bytes()).hexdigest()
+    except OSError:
+        return ""
+
+
+def imported_files(load: Sequence[str]) -> dict[str, str]:
+    """The files of the modules that these plugins import, by name; a new process loads them."""
+    if not load:
+        return {}
+    child = WorkerProcess(__name__)
+    try:
+        child.connection.send_bytes(msgspec.msgpack.encode(load))
+        return msgspec.msgpack.decode(child.connection.recv_bytes(), type=dict[str, str])
+    finally:
+        child.end()
+
+
+def serve(fd: int) -> None:
+    """The child process of ``imported_files``."""
+    connection = Connection(fd)
+    load = requests_of(connection, list[str]).get()
+    ignored = set(sys.modules)
+    for path in load:
+        with contextlib.suppress(PluginError):  # the comparison reports what is missing
+            ignored.add(load_module(Path(path)).__name__)
+    files = {
+        name: file
+        for name, module in list(sys.modules.items())
+        if name not in ignored and isinstance(file := getattr(module, "__file__", None), str)
+    }
+    connection.send_bytes(msgspec.msgpack.encode(files))
