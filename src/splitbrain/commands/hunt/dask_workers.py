@@ -113,8 +113,8 @@ class DaskWorkers:
                 continue
             if isinstance(result, BaseException):
                 raise HostError(
-                    f"the code on the worker {name} cannot be compared ({result!r}); install the "
-                    "code of this machine there, and restart the worker"
+                    f"the worker {name} cannot compare its code; install the code of this machine "
+                    f"there, and restart the worker. Its error: {result}"
                 )
             if result:
                 raise HostError(result)

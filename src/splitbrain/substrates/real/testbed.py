@@ -31,6 +31,7 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.testbed import Links, Net, NodeCrash, RunInfo
 from splitbrain.env import Caller
 from splitbrain.errors import HostError, RequestError, UnknownName
+from splitbrain.nesting import decode_json
 from splitbrain.substrates.real.node import Host, Paths, RealNode
 from splitbrain.substrates.tools.private import make_private, private_path, remove_private
 
@@ -216,7 +217,7 @@ class _EventReader:
             )
             for line in lines:
                 try:
-                    event = msgspec.json.decode(line, type=dict)
+                    event = decode_json(line, dict)
                     base_ns = int(event.pop("base_monotonic_ns"))
                 except (msgspec.MsgspecError, KeyError, TypeError, ValueError):
                     continue
