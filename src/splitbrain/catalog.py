@@ -56,7 +56,13 @@ from splitbrain.loading import NAME, definition_line, error_line, load_module
 T = TypeVar("T")
 Factory = Callable[..., Any]
 
-_CHECKERS = ("checkers.linearizable", "checkers", "checkers.isolation", "checkers.transactions")
+_CHECKERS = (
+    "checkers.linearizable",
+    "checkers.file_models",
+    "checkers",
+    "checkers.isolation",
+    "checkers.transactions",
+)
 """Packages of checkers.  Those for most history files come first: others load numpy, which is slow."""
 
 _NO_CHECK = "none"

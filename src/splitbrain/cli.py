@@ -16,6 +16,7 @@ import msgspec
 import splitbrain
 from splitbrain.contracts.settings import SETTINGS
 from splitbrain.errors import RequestError
+from splitbrain.nesting import NestedTooDeeply, check_json_depth
 from splitbrain.printing import (
     JSON,
     LOAD,
@@ -189,16 +190,21 @@ def _run_all(
 @click.argument("paths", nargs=-1, required=True, type=click.Path(path_type=Path))
 @click.option(
     "--model",
-    help="register, cas-register, kv, set, unique-ids, fifo-queue, unordered-queue, priority-queue, "
-    "stack, sequential-set, counter, multi-register, mutex, lock, reentrant-lock, fenced-lock, "
-    "semaphore, or one of your own with --load.",
+    help="register, cas-register, kv, multi-register, counter, fifo-queue, unordered-queue, "
+    "priority-queue, stack, sequential-set, mutex, lock, reentrant-lock, fenced-lock, semaphore; "
+    "set, set-full, bank, long-fork, total-queue, broadcast, g-set, g-counter, pn-counter, kafka, "
+    "unique-ids, echo; another name from `splitbrain list models`, or a custom model from --load.",
 )
 @click.option(
     "--txn",
     type=click.Choice(["list-append", "rw-register"]),
     help="Check transactions by what clients observed.",
 )
-@click.option("--level", help="For --txn: the isolation level. Default: strict-serializable.")
+@click.option(
+    "--level",
+    help="The isolation level of transactions. Default: the run's level; for a file, "
+    "strict-serializable.",
+)
 @click.option(
     "--versions",
     metavar="process,realtime",
@@ -206,7 +212,40 @@ def _run_all(
     "(process), or any client before (realtime), has observed.",
 )
 @click.option("--linearizable", is_flag=True, help="For set: a stale read is an anomaly.")
-@click.option("--initial", help="First value, as JSON.")
+@click.option(
+    "--accounts",
+    metavar="N|NAME,...",
+    help="For bank: the number of accounts (numbered from 0), or their names. Default: inferred.",
+)
+@click.option(
+    "--total",
+    "--total-amount",
+    type=int,
+    help="For bank: the sum of all balances. Default: inferred.",
+)
+@click.option(
+    "--negative-balances",
+    "--allow-negative-balances",
+    is_flag=True,
+    help="For bank: allow negative balances.",
+)
+@click.option(
+    "--group-size",
+    type=click.IntRange(min=2),
+    help="For long-fork: the number of keys in each read. Default: inferred.",
+)
+@click.option(
+    "--converge-seconds",
+    type=NumberRange(min=0.0, max=1e9),
+    help="For broadcast, g-set, g-counter and pn-counter: reads that begin this long after the last "
+    "add and the last fault are final. Default: the reads marked :final?, otherwise 10.",
+)
+@click.option(
+    "--promise",
+    type=click.Choice(["at-least-once", "exactly-once", "fifo"]),
+    help="For total-queue: what the queue guarantees. Default: at-least-once.",
+)
+@click.option("--initial", help="The initial value, as JSON.")
 @click.option(
     "--nil-reads",
     type=click.Choice(["value", "wildcard"]),
@@ -222,13 +261,13 @@ def _run_all(
     "format_",
     default="auto",
     show_default=True,
-    help="jsonl, edn, jepsen-log, etcd-log, kv-text.",
+    help="jsonl, edn, jepsen-log, etcd-log, kv-text or plume.",
 )
 @click.option(
     "--engine",
     default="auto",
     show_default=True,
-    help="auto, zones, jit, wgl or reference.",
+    help="auto, zones, distinct, jit, wgl or reference.",
 )
 @click.option(
     "--budget-seconds",
@@ -256,10 +295,10 @@ def _run_all(
 def check(
     paths: tuple[Path, ...], as_json: bool, load: tuple[str, ...], **arguments: Any
 ) -> None:
-    """Judge run directories or history files.
+    """Check run directories, Jepsen and Maelstrom store directories, or history files.
 
-    A run directory is judged as its spec says; a file needs --model or --txn, unless its format
-    fixes it.
+    A run is checked with its own settings. A file, which may be compressed with gzip, needs --model
+    or --txn unless its format or its store directory determines the model.
     """
     start_s = time.monotonic()
     from splitbrain.cli_check import Request, check_paths
@@ -272,26 +311,14 @@ def check(
         raise RequestError(
             "--txn and --model both say what the history is of: give one of them"
         )
-    if arguments["level"] is not None and arguments["txn"] is None:
-        raise RequestError(
-            "--level is for transactions: add --txn list-append, or --txn rw-register"
-        )
-    options = CheckOptions(
-        model=arguments["txn"] or arguments["model"],
-        initial=_json_value(arguments["initial"]),
-        nil_reads=arguments["nil_reads"],
-        format=arguments["format_"],
-        engine=arguments["engine"],
-        linearizable=arguments["linearizable"],
-        level=arguments["level"],
-        versions=arguments["versions"],
-        independent=arguments["independent"],
-        budget_seconds=arguments["budget_seconds"],
-        budget_mb=arguments["budget_mb"],
-        report=arguments["report"],
-        witness=arguments["witness"],
-        order=arguments["order"],
-    )
+    txn, initial = arguments.pop("txn"), _json_value(arguments["initial"])
+    arguments |= {
+        "model": txn or arguments["model"],
+        "format": arguments.pop("format_"),
+        "initial": initial,
+        "initial_is_nil": initial is None and arguments["initial"] is not None,
+    }
+    options = CheckOptions(**arguments)
     request = Request(options=options, load=load, as_json=as_json)
     reports = []
     for path_report in check_paths(paths, request, start_s):
@@ -313,7 +340,10 @@ def _json_value(text: str | None) -> Any:
     if text is None:
         return None
     try:
+        check_json_depth(text)
         return json.loads(text)
+    except NestedTooDeeply as error:
+        raise RequestError(f"--initial: {error}") from None
     except ValueError:
         return text
 

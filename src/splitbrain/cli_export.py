@@ -25,7 +25,7 @@ import click
     "source",
     default="auto",
     show_default=True,
-    help="Form of FILE: jsonl, edn, jepsen-log, etcd-log, kv-text.",
+    help="Format of FILE: jsonl, edn, jepsen-log, etcd-log, kv-text or plume.",
 )
 @click.option(
     "--independent/--no-independent",

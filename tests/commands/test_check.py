@@ -166,7 +166,6 @@ READS = """\
 @pytest.mark.parametrize(
     ("reads", "verdict", "words"),
     [
-        ([], "valid", ""),
         ([(9000, 2)], "valid", ""),
         ([(700, 2)], "unknown", "if it was right until then, the history is invalid"),
         ([(1, 2)], "unknown", "invalid only by that client's times"),

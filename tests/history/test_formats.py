@@ -288,7 +288,8 @@ def test_events_with_equal_times_are_concurrent(tmp_path):
 @pytest.mark.parametrize(
     ("data", "words"),
     [
-        (b"\x1f\x8b\x08\x00", "compressed with gzip; decompress it first"),
+        (b"\x1f\x8b\x08\x00", "the gzip data are truncated"),
+        (b"BZh91AY", "compressed with bzip2; decompress it first"),
         (b"{'process': 0, 'type': 'invoke', 'f': 'read'}\n", ":1: .*write it with json.dumps"),
         (
             b'{"results": {}}',

@@ -8,8 +8,8 @@ counted in ``stats.lawful``.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
-from typing import Any
+from collections.abc import Collection, Iterator, Mapping
+from typing import Any, Self
 
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.result_text import acknowledged, anomaly, result, when
@@ -33,6 +33,18 @@ class BankChecker:
     ) -> None:
         self.accounts, self.total = accounts, accounts * opening
         self.negative, self.lawful = negative, lawful
+        self._names = frozenset(map(str, range(accounts)))
+        self._requires_all = True
+
+    @classmethod
+    def of_accounts(
+        cls, names: Collection[str], total: int, *, negative: bool = False, lawful: bool = False
+    ) -> Self:
+        """A checker for named accounts, of which a read may omit those that are empty."""
+        checker = cls(0, 0, negative=negative, lawful=lawful)
+        checker.accounts, checker.total = len(names), total
+        checker._names, checker._requires_all = frozenset(names), False
+        return checker
 
     def check(self, history: History, options: Mapping[str, Any], budget: Budget) -> Result:
         reads = [end for _, end in acknowledged(history, "read")]
@@ -58,10 +70,15 @@ class BankChecker:
 
     def _problems(self, end: Op) -> Iterator[Anomaly]:
         who = f"process {end.process} at {when(end)}"
-        balances = {str(name): balance for name, balance in (end.value or {}).items()}
-        if balances.keys() != {str(account) for account in range(self.accounts)}:
+        balances = balances_of(end.value)
+        is_incomplete = self._requires_all and len(balances) < len(self._names)
+        if is_incomplete or not balances.keys() <= self._names:
             text = f"{who} read the accounts {', '.join(balances) or 'none'}"
             yield anomaly("wrong-accounts", text, end)
+            return
+        if None in balances.values():
+            name = next(name for name, balance in balances.items() if balance is None)
+            yield anomaly("wrong-accounts", f"{who} read no balance for account {name}", end)
             return
         total = sum(balances.values())
         if total != self.total:
@@ -76,6 +93,12 @@ class BankChecker:
                 end,
                 key=name,
             )
+
+
+def balances_of(value: Any) -> dict[str, Any]:
+    """The balances of a read by account; a list has those of the accounts 0, 1 and so on."""
+    pairs = value.items() if isinstance(value, Mapping) else enumerate(value or ())
+    return {str(name): balance for name, balance in pairs}
 
 
 CHECKERS = {"bank": BankChecker}

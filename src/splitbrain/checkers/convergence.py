@@ -146,6 +146,18 @@ class ConvergenceChecker:
         return result("convergence", anomalies, stats, f"{text}, and agreed", more=more)
 
 
+class FinalReads(msgspec.Struct, frozen=True):
+    """The last reads of a history that does not have the nodes and times of a run.
+
+    Attributes:
+        invocations: their indexes.
+        settled: the replicas had time to catch up, so these reads must show every acknowledged write.
+    """
+
+    invocations: frozenset[int]
+    settled: bool
+
+
 def healed_ns(history: History) -> int:
     """When the last fault ended; the start of the final phase if a fault was never healed."""
     ends = [band.end_ns for band in fault_bands(history)]

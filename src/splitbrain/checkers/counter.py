@@ -21,15 +21,17 @@ from itertools import pairwise
 from typing import Any, Final
 
 from splitbrain.checkers.budget import Budget
-from splitbrain.checkers.convergence import healed_ns
+from splitbrain.checkers.convergence import FinalReads, healed_ns
 from splitbrain.checkers.result_text import anomaly, result, unknown, unknown_function, when
 from splitbrain.checkers.verdict import Anomaly, Result
-from splitbrain.errors import RequestError
+from splitbrain.errors import BadOperation
 from splitbrain.history.history import History
 from splitbrain.history.op import Op
 
 _SPAN_MAX: Final = 1 << 22
-"""If the least and the greatest sum are farther apart, only these two are checked."""
+"""Sums that lie within this distance of each other are kept as bits."""
+_SUMS_MAX: Final = 1 << 16
+"""Other sums are kept in a set.  If there are more, only the least and the greatest are known."""
 
 Read = tuple[Op, Op]
 
@@ -48,15 +50,30 @@ class Sums:
         self.most = sum(number for number in numbers if number > 0)
         self._bits: int | None = None
         """Bit n is set if ``least + n`` is a sum."""
+        self._sums: set[int] | None = None
         if self.most - self.least <= _SPAN_MAX:
             # Leaving out a negative number adds its opposite to the least sum.
             self._bits = 1
             for number in numbers:
                 self._bits |= self._bits << abs(number)
+            return
+        sums = {0}
+        for number in numbers:
+            sums |= {total + number for total in sums}
+            if len(sums) > _SUMS_MAX:
+                return
+        self._sums = sums
+
+    @property
+    def is_exact(self) -> bool:
+        """False if every number between the least and the greatest sum counts as a sum."""
+        return self._bits is not None or self._sums is not None
 
     def __contains__(self, number: int) -> bool:
         if not self.least <= number <= self.most:
             return False
+        if self._sums is not None:
+            return number in self._sums
         return self._bits is None or bool(self._bits >> (number - self.least) & 1)
 
 
@@ -65,12 +82,14 @@ class CounterChecker:
 
     Args:
         settle_s: seconds that an add may take to reach every node.
+        final: the last reads, if they do not follow from nodes and times.  Each must be a possible sum,
+            but they may differ in the adds of unknown outcome, as in Maelstrom.
 
     The option ``converge-seconds`` of ``check`` overrides it.
     """
 
-    def __init__(self, *, settle_s: float = 0.0) -> None:
-        self.settle_s = settle_s
+    def __init__(self, *, settle_s: float = 0.0, final: FinalReads | None = None) -> None:
+        self.settle_s, self.final = settle_s, final
 
     def check(self, history: History, options: Mapping[str, Any], budget: Budget) -> Result:
         settle_s = float(options.get("converge-seconds", self.settle_s))
@@ -95,11 +114,8 @@ class CounterChecker:
             sum(invoke.value for invoke, _ in acknowledged_adds),
             Sums(unknown_adds),
         )
-        quiet_ns = max([healed_ns(history), *(end.time_ns for _, end in acknowledged_adds)])
-        quiet_reads = [read for read in reads if read[0].time_ns >= quiet_ns]
-        last_reads = {read[0].node or read[0].process: read for read in quiet_reads}
-        settled_ns = quiet_ns + round(settle_s * 1e9)
-        settled_reads = [read for read in quiet_reads if read[0].time_ns >= settled_ns]
+        add_ends = [end for _, end in acknowledged_adds]
+        last_reads, settled_reads = self._last_reads(history, reads, add_ends, settle_s)
         stats = {
             "adds": len(adds),
             "unknown": len(unknown_adds),
@@ -109,38 +125,55 @@ class CounterChecker:
             "nodes": len(last_reads),
             "settle_s": settle_s,
         }
-        wrong_reads = [
-            read for read in last_reads.values() if read[1].value - total not in unknown_sums
-        ]
+        wrong_reads = [read for read in last_reads if read[1].value - total not in unknown_sums]
+        right_reads = [read for read in settled_reads if read[1].value - total in unknown_sums]
+        settled = {invoke.index for invoke, _ in settled_reads}
         anomalies = [
             *_impossible_sums(adds, reads),
-            *(
-                _wrong_sum(read, total, unknown_sums)
-                for read in wrong_reads
-                if read[0].time_ns >= settled_ns
-            ),
-            *_divergence(
-                [read for read in settled_reads if read[1].value - total in unknown_sums],
-                unknown_sums,
-            ),
+            *(_wrong_sum(r, total, unknown_sums) for r in wrong_reads if r[0].index in settled),
+            *_divergence(right_reads if self.final is None else (), unknown_sums),
         ]
-        if not anomalies and (
-            wrong_reads or len({read[1].value for read in last_reads.values()}) > 1
-        ):
-            read = (wrong_reads or list(last_reads.values()))[0]
+        agree = len({read[1].value for read in last_reads}) <= 1
+        if not anomalies and (wrong_reads or (not agree and self.final is None)):
+            read = (wrong_reads or last_reads)[0]
             text = f"{_read_text(read)}, which was too early to tell whether the sum is wrong"
             return unknown("too-early", text, stats=stats, kernel="counter")
         if not anomalies and not (last_reads and acknowledged_adds):
             text = "no node was read at the end" if acknowledged_adds else "no add succeeded"
             return unknown("vacuous", text, stats=stats, kernel="counter")
-        return result(
-            "counter", anomalies, stats, f"{len(last_reads)} nodes agreed on the sum at the end"
-        )
+        if (
+            not anomalies
+            and not unknown_sums.is_exact
+            and any(r[1].value != total for r in last_reads)
+        ):
+            text = (
+                f"{len(unknown_adds)} adds of unknown outcome have too many sums to enumerate"
+            )
+            return unknown("budget", text, stats=stats, kernel="counter")
+        summary = f"{len(last_reads)} nodes agreed on the sum at the end"
+        if not agree:
+            summary = f"{len(last_reads)} final reads differ only in adds of unknown outcome"
+        return result("counter", anomalies, stats, summary)
+
+    def _last_reads(
+        self, history: History, reads: Sequence[Read], add_ends: Sequence[Op], settle_s: float
+    ) -> tuple[list[Read], list[Read]]:
+        """Each node's last read after all adds, and the reads that must have the right sum."""
+        if self.final is not None:
+            last_add = max((end.index for end in add_ends), default=-1)
+            indexes = {index for index in self.final.invocations if index > last_add}
+            final_reads = [read for read in reads if read[0].index in indexes]
+            return final_reads, final_reads if self.final.settled else []
+        quiet_ns = max([healed_ns(history), *(end.time_ns for end in add_ends)])
+        quiet_reads = [read for read in reads if read[0].time_ns >= quiet_ns]
+        last_reads = {read[0].node or read[0].process: read for read in quiet_reads}
+        settled_ns = quiet_ns + round(settle_s * 1e9)
+        return [*last_reads.values()], [r for r in quiet_reads if r[0].time_ns >= settled_ns]
 
 
 def _require_integer(op: Op) -> None:
     if not isinstance(op.value, int) or isinstance(op.value, bool):
-        raise RequestError(f"event {op.index}: a counter holds an integer, not {op.value!r}")
+        raise BadOperation(op, f"a counter holds an integer, not {op.value!r}")
 
 
 def _read_text(read: Read) -> str:

@@ -7,8 +7,10 @@ beginning, return [from, [[offset, message], ...]].  Offsets may have gaps.  Ano
   consumer that reads on from there never sees it;
 - ``offset-conflict``: two messages at one offset;
 - ``duplicate-element``: one message at two offsets;
-- ``out-of-order``: the offsets of one poll do not ascend;
-- ``phantom-element``, ``failed-write-visible``: nobody sent the message, or its send had failed;
+- ``out-of-order``: the offsets of one poll do not ascend or are below its start, or the offsets of one
+  client's sends do not ascend;
+- ``phantom-element``, ``failed-write-visible``, ``future-read``: the message was never sent, its send
+  failed, or its send began after the poll;
 - ``wrong-offset``: a consumer started after the last offset that any consumer had read.
 
 A message may arrive any time later.  If no poll returned some acknowledged messages by the end, they
@@ -17,75 +19,123 @@ may or may not be lost: unknown, ``unobserved``.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
-from itertools import islice
-from typing import Any
+from bisect import bisect_left
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any, NamedTuple
+
+import msgspec
 
 from splitbrain.checkers.budget import Budget
-from splitbrain.checkers.result_text import (
-    LISTED_MAX,
-    anomaly,
-    key_prefix,
-    result,
-    show,
-    unknown,
-    when,
-)
+from splitbrain.checkers.result_text import anomaly, key_prefix, result, show, unknown, when
 from splitbrain.checkers.verdict import Anomaly, Result
 from splitbrain.history.history import History, freeze
 from splitbrain.history.op import Op
+
+
+class Send(NamedTuple):
+    """An attempt to send a message; ``offset`` is None unless an acknowledgement reported it."""
+
+    invoke: Op
+    end: Op | None
+    message: Any
+    offset: int | None
+
+    @property
+    def failed(self) -> bool:
+        """Whether it certainly had no effect."""
+        return self.end is not None and self.end.type == "fail"
+
+
+class Poll(NamedTuple):
+    """The (offset, message) pairs that a poll returned; ``start`` is None if it is unknown."""
+
+    invoke: Op
+    end: Op
+    start: int | None
+    messages: Sequence[tuple[int, Any]]
+
+
+class Log(msgspec.Struct):
+    """The operations on one log, in the order of their invocations; messages are hashable.
+
+    Attributes:
+        has_all_starts: the start and the result of every poll that may have moved a committed offset
+            are known, so that ``wrong-offset`` can be decided.
+    """
+
+    sends: list[Send] = []
+    polls: list[Poll] = []
+    has_all_starts: bool = False
 
 
 class LogChecker:
     """The messages of a log keep their offsets, and no poll skips one."""
 
     def check(self, history: History, options: Mapping[str, Any], budget: Budget) -> Result:
-        logs = [_Log(key, part) for key, part in history.by_key().items()]
-        anomalies = [problem for log in logs for problem in log.anomalies()]
-        stats = {
-            "sent": sum(len(log.sent) for log in logs),
-            "polled": sum(len(log.polled) for log in logs),
-            "unobserved": sum(len(log.sent.keys() - log.polled) for log in logs),
-        }
-        if not anomalies and stats["unobserved"]:
-            text = f"no poll returned {stats['unobserved']} of {stats['sent']} acknowledged messages"
-            return unknown("unobserved", text, stats=stats, kernel="log")
-        summary = f"{stats['sent']} messages, each at an offset of its own, none skipped"
-        return result("log", anomalies[:LISTED_MAX], stats, summary, count=len(anomalies))
+        return check_logs(logs_of_run(history))
 
 
-class _Log:
-    """The history of one log.
+def logs_of_run(history: History) -> dict[Any, Log]:
+    """The logs of a history in the form that a run records, by key."""
+    logs = {}
+    for key, part in history.by_key().items():
+        log = logs[key] = Log(has_all_starts=True)
+        for invoke, end in part.invocations():
+            ok = end if end is not None and end.type == "ok" else None
+            if invoke.f == "send":
+                offset = None if ok is None else ok.value[0]
+                log.sends.append(Send(invoke, end, freeze(invoke.value), offset))
+            elif ok is not None:
+                messages = [(offset, freeze(message)) for offset, message in ok.value[1]]
+                log.polls.append(Poll(invoke, ok, ok.value[0], messages))
+            else:
+                log.has_all_starts &= end is not None and end.type == "fail"
+    return logs
+
+
+def check_logs(logs: Mapping[Any, Log]) -> Result:
+    """The verdict on some logs, by key."""
+    analyses = [_Analysis(key, log) for key, log in logs.items()]
+    anomalies = [problem for analysis in analyses for problem in analysis.anomalies()]
+    stats = {
+        "sent": sum(len(log.sent) for log in analyses),
+        "polled": sum(len(log.polled) for log in analyses),
+        "unobserved": sum(len(log.sent.keys() - log.polled) for log in analyses),
+    }
+    if not anomalies and stats["unobserved"]:
+        text = (
+            f"no poll returned {stats['unobserved']} of {stats['sent']} acknowledged messages"
+        )
+        return unknown("unobserved", text, stats=stats, kernel="log")
+    summary = f"{stats['sent']} messages, each at an offset of its own, none skipped"
+    return result("log", anomalies, stats, summary)
+
+
+class _Analysis:
+    """The anomalies of one log.
 
     Attributes:
         sent: acknowledged messages, each with the completion of its send.
-        polled: the messages of all polls.
+        polled: the messages of all polls, each with its first offset and the end of that poll.
     """
 
-    def __init__(self, key: Any, part: History) -> None:
-        self._key = key
-        self._sends: dict[Any, Op | None] = {}
-        self._polls: list[tuple[Op, Op]] = []
-        self._all_polls_known = True
-        """False if the outcome of a poll is unknown: its consumer may have committed what it read."""
+    def __init__(self, key: Any, log: Log) -> None:
+        self._key, self._log = key, log
+        self._polls = sorted(log.polls, key=lambda poll: poll.end.index)
         self._messages: dict[int, tuple[Any, Op]] = {}
-        self._anomalies: list[Anomaly] = []
+        self._offsets: dict[Any, int] = {}
+        self._conflicts: list[Anomaly] = []
         self.sent: dict[Any, Op] = {}
-        self.polled: dict[Any, int] = {}
-        for invoke, end in part.invocations():
-            if invoke.f == "send":
-                self._sends[freeze(invoke.value)] = end
-                if end is not None and end.type == "ok":
-                    offset, message = end.value
-                    self.sent[freeze(message)] = end
-                    self._record(offset, freeze(message), end)
-            elif end is not None and end.type == "ok":
-                self._polls.append((invoke, end))
-            else:
-                self._all_polls_known &= end is not None and end.type == "fail"
-        for _, end in self._polls:
-            for offset, message in end.value[1]:
-                self._record(offset, freeze(message), end)
+        self.polled: dict[Any, tuple[int, Op]] = {}
+        for _, end, message, offset in log.sends:
+            if end is not None and end.type == "ok":
+                self.sent[message] = end
+                if offset is not None:
+                    self._record(offset, message, end)
+        for poll in self._polls:
+            for offset, message in poll.messages:
+                self._record(offset, message, poll.end)
+                self.polled.setdefault(message, (offset, poll.end))
 
     def _anomaly(self, kind: str, text: str, *ops: Op) -> Anomaly:
         return anomaly(kind, f"{key_prefix(self._key)}{text}", *ops, key=self._key)
@@ -97,62 +147,100 @@ class _Log:
                 f"offset {offset} held {show(first_message)} at {when(first_event)} and "
                 f"{show(message)} at {when(end)}"
             )
-            self._anomalies.append(self._anomaly("offset-conflict", text, first_event, end))
-        if end.f == "send":
-            return
-        first_offset = self.polled.setdefault(message, offset)
+            self._conflicts.append(self._anomaly("offset-conflict", text, first_event, end))
+        first_offset = self._offsets.setdefault(message, offset)
         if first_offset != offset:
             text = f"{show(message)} is at offsets {first_offset} and {offset}, as seen at {when(end)}"
-            self._anomalies.append(self._anomaly("duplicate-element", text, end))
+            self._conflicts.append(self._anomaly("duplicate-element", text, end))
 
     def anomalies(self) -> Iterator[Anomaly]:
-        yield from self._anomalies
-        for message, offset in self.polled.items():
-            end, send = self._messages[offset][1], self._sends.get(message)
-            if message not in self._sends:
-                text = f"{show(message)} is in the log, but nobody sent it"
-                yield self._anomaly("phantom-element", text, end)
-            elif send is not None and send.type == "fail":
-                text = f"{show(message)} is in the log, although its send had failed"
-                yield self._anomaly("failed-write-visible", text, send, end)
-        all_offsets, newest = sorted(self._messages), -1
-        for invoke, end in sorted(self._polls, key=lambda poll: poll[1].index):
-            from_offset, messages = end.value
-            offsets = [offset for offset, _ in messages]
-            if offsets != sorted(set(offsets)):
-                text = f"a poll returned the offsets {offsets}"
-                yield self._anomaly("out-of-order", text, end)
-            elif offsets:
-                polled = set(offsets)
-                skipped = (
-                    o for o in all_offsets if from_offset <= o < offsets[-1] and o not in polled
-                )
-                for offset in islice(skipped, 1):
-                    message, evidence = self._messages[offset]
-                    text = (
-                        f"{show(message)} is at offset {offset} according to the reply at "
-                        f"{when(evidence)}, but process {end.process} read up to offset {offsets[-1]} "
-                        f"without it at {when(end)}"
-                    )
-                    yield self._anomaly("lost-element", text, evidence, end)
-            # Polls that had begun by then may have moved the consumer's offset, too.
-            other_polls = (
-                poll for other_invoke, poll in self._polls if other_invoke.index < end.index
-            )
-            read_offsets = (
-                o for poll in other_polls if poll is not end for o, _ in poll.value[1]
-            )
-            if (
-                self._all_polls_known
-                and from_offset > newest + 1
-                and max(read_offsets, default=-1) < from_offset - 1
-            ):
+        yield from self._conflicts
+        yield from self._unexpected_messages()
+        yield from self._unordered_sends()
+        gaps = list(self._unordered_polls_and_gaps())
+        yield from gaps
+        if self._log.has_all_starts:
+            yield from self._wrong_starts()
+        elif not gaps and any(poll.start is None for poll in self._polls):
+            yield from self._passed_messages()
+
+    def _unexpected_messages(self) -> Iterator[Anomaly]:
+        # If a message was sent again after a failure, the second send counts.
+        sends = {s.message: s for s in sorted(self._log.sends, key=lambda s: not s.failed)}
+        for message, (_, end) in self.polled.items():
+            send, text = sends.get(message), f"{show(message)} is in the log"
+            if send is None:
+                yield self._anomaly("phantom-element", f"{text}, but it was never sent", end)
+            elif send.end is not None and send.failed:
+                text += ", although its send had failed"
+                yield self._anomaly("failed-write-visible", text, send.end, end)
+            elif send.invoke.index > end.index:
+                text += f" at {when(end)}, but its send began only at {when(send.invoke)}"
+                yield self._anomaly("future-read", text, end, send.invoke)
+
+    def _unordered_sends(self) -> Iterator[Anomaly]:
+        previous: dict[int, tuple[int, Op]] = {}
+        for invoke, end, message, offset in self._log.sends:
+            if end is None or offset is None:
+                continue
+            last_offset, last_end = previous.get(invoke.process, (offset, end))
+            if offset < last_offset:
                 text = (
-                    f"process {invoke.process} started at offset {from_offset}, after all that were "
-                    "read"
+                    f"process {invoke.process} sent {show(message)} to offset {offset} at "
+                    f"{when(end)}, after it had sent a message to offset {last_offset}"
                 )
-                yield self._anomaly("wrong-offset", text, invoke, end)
-            newest = max([newest, *offsets])
+                yield self._anomaly("out-of-order", text, last_end, end)
+            previous[invoke.process] = offset, end
+
+    def _unordered_polls_and_gaps(self) -> Iterator[Anomaly]:
+        all_offsets = sorted(self._messages)
+        for _, end, known_start, messages in self._polls:
+            offsets = [offset for offset, _ in messages]
+            if not offsets:
+                continue
+            start = offsets[0] if known_start is None else known_start
+            if offsets != sorted(set(offsets)):
+                yield self._anomaly(
+                    "out-of-order", f"a poll returned the offsets {offsets}", end
+                )
+            elif offsets[0] < start:
+                text = (
+                    f"process {end.process} polled from offset {start}, but received offset "
+                    f"{offsets[0]} at {when(end)}"
+                )
+                yield self._anomaly("out-of-order", text, end)
+            else:
+                first = bisect_left(all_offsets, start)
+                pairs = zip(all_offsets[first : first + len(offsets)], offsets, strict=True)
+                skipped = next((due for due, polled in pairs if due != polled), None)
+                if skipped is not None:
+                    yield self._lost(skipped, offsets[-1], end, "without it")
+
+    def _passed_messages(self) -> Iterator[Anomaly]:
+        """Messages that no poll returned, although some poll returned a later one."""
+        newest, end = max(self.polled.values(), key=lambda first: first[0], default=(-1, None))
+        for offset, (message, _) in self._messages.items():
+            if end is not None and offset < newest and message not in self.polled:
+                yield self._lost(offset, newest, end, "and no poll ever returned it")
+
+    def _lost(self, offset: int, reached: int, end: Op, detail: str) -> Anomaly:
+        message, evidence = self._messages[offset]
+        text = (
+            f"{show(message)} is at offset {offset} according to the reply at {when(evidence)}, but "
+            f"process {end.process} read up to offset {reached} at {when(end)} {detail}"
+        )
+        return self._anomaly("lost-element", text, evidence, end)
+
+    def _wrong_starts(self) -> Iterator[Anomaly]:
+        newest = -1
+        for invoke, end, start, messages in self._polls:
+            if start is not None and start > newest + 1:
+                # Polls that had begun by then may have moved the consumer's offset, too.
+                others = (p for p in self._polls if p.invoke.index < end.index < p.end.index)
+                if all(offset < start - 1 for poll in others for offset, _ in poll.messages):
+                    text = f"process {invoke.process} started at offset {start}, after all read so far"
+                    yield self._anomaly("wrong-offset", text, invoke, end)
+            newest = max([newest, *(offset for offset, _ in messages)])
 
 
 CHECKERS = {"log": LogChecker}

@@ -5,19 +5,21 @@ each must see all that the one before saw.  If one does not, each of the two saw
 other missed, so no single order of snapshots explains both.  Parallel snapshot isolation allows that,
 snapshot isolation not.
 
-An ok ``read`` of a group is a list of [key, value or null].  Anomaly: ``long-fork``.
+An ok ``read`` of a group is a list of [key, value or null].  A ``write`` has [key, value], or only the
+key if the value is 1.  Anomaly: ``long-fork``.  If the history has writes, a value that none of them
+can have written is a ``garbage-read``, a ``failed-write-visible`` or a ``future-read``.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from itertools import pairwise
 from typing import Any
 
 from splitbrain.checkers.budget import Budget
-from splitbrain.checkers.result_text import acknowledged, anomaly, result, when
-from splitbrain.checkers.verdict import Result
-from splitbrain.history.history import History
+from splitbrain.checkers.result_text import acknowledged, anomaly, result, show, when
+from splitbrain.checkers.verdict import Anomaly, Result
+from splitbrain.history.history import History, freeze
 from splitbrain.history.op import Op
 
 
@@ -43,8 +45,8 @@ class LongForkChecker:
             for (fewer_keys, first), (more_keys, second) in pairwise(reads):
                 if not fewer_keys <= more_keys:
                     first_key, second_key = (
-                        min(fewer_keys - more_keys),
-                        min(more_keys - fewer_keys),
+                        min(fewer_keys - more_keys, key=str),
+                        min(more_keys - fewer_keys, key=str),
                     )
                     text = (
                         f"group {group}: process {first.process} at {when(first)} saw the write of "
@@ -66,7 +68,43 @@ class LongForkChecker:
                 "long forks, which the isolation level allows"
             )
             forks = []
-        return result("long-fork", forks, stats, summary)
+        return result("long-fork", [*_unwritten_values(history), *forks], stats, summary)
+
+
+def written(value: Any) -> tuple[Any, Any]:
+    """The key and the value of a write."""
+    return (value[0], value[1]) if isinstance(value, list) else (value, 1)
+
+
+def _unwritten_values(history: History) -> Iterator[Anomaly]:
+    """The first read of each value that no write explains."""
+    writes: dict[Any, tuple[Op, bool]] = {}
+    for invoke, end in history.invocations():
+        if invoke.f == "write":
+            name = (invoke.key, *freeze(written(invoke.value)))
+            if name not in writes or writes[name][1]:  # keep the first write that did not fail
+                writes[name] = invoke, end is not None and end.type == "fail"
+    reported = set()
+    for invoke, end in acknowledged(history, "read") if writes else ():
+        for key, value in end.value:
+            name = (invoke.key, key, freeze(value))
+            write, failed = writes.get(name, (None, False))
+            if value is None or name in reported:
+                continue
+            if write is None:
+                kind, reason = "garbage-read", "which was never written"
+            elif failed:
+                kind, reason = "failed-write-visible", "although its write failed"
+            elif write.index > end.index:
+                kind, reason = "future-read", f"but its write began only at {when(write)}"
+            else:
+                continue
+            reported.add(name)
+            text = (
+                f"group {invoke.key}: process {end.process} at {when(end)} read "
+                f"{show(freeze(value))} from key {key}, {reason}"
+            )
+            yield anomaly(kind, text, write or end, end, key=invoke.key, culprit=end.index)
 
 
 CHECKERS = {"long-fork": LongForkChecker}

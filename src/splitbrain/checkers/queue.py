@@ -2,7 +2,7 @@
 
 Elements are unique.  An ok ``dequeue`` returns its element, an ok ``drain`` all that were left, in
 order.  If the outcome of one of these *takes* is unknown, its ``ext`` may list the elements that the
-client got.  Anomalies:
+client got, and the value of such a drain the elements that it had certainly removed.  Anomalies:
 
 - ``lost-element``: enqueued for certain and never dequeued, although a later drain completed; each take
   of unknown outcome may account for one such element;
@@ -121,6 +121,7 @@ class _Queue:
         self.first_takes: dict[Any, _Take] = {}
         self._refusals: dict[Any, Op] = {}
         taken: set[Any] = set()
+        enqueue_count = sum(op.f == "enqueue" and op.type == "ok" for op in part)
         unknown: list[int] = []
         drains: list[Span] = []
         for invoke, end in part.invocations():
@@ -139,8 +140,11 @@ class _Queue:
             elif outcome == "info":
                 client_got = None if end is None else (end.ext or {}).get(TAKEN)
                 taken.update(client_got or ())
+                if end is not None and end.f == "drain" and isinstance(end.value, list):
+                    self.takes += [_Take(element, invoke, end) for element in end.value]
                 if client_got is None:  # a drain of unknown outcome may have taken everything
-                    unknown += [invoke.index] * (len(part) if invoke.f == "drain" else 1)
+                    is_drain = invoke.f == "drain" and len(unknown) < enqueue_count
+                    unknown += [invoke.index] * (enqueue_count if is_drain else 1)
         for take in self.takes:
             self.first_takes.setdefault(take.element, take)
         self.missing = self.enqueued.keys() - self.first_takes.keys() - taken
@@ -217,7 +221,7 @@ class _Queue:
             )
             yield self._anomaly("out-of-order", text, first.end, second.end)
         if in_time and not has_timestamps:
-            lost_elements = self._traffic.lost_elements(in_time=True)
+            lost_elements = set(self._traffic.lost_elements(in_time=True))
             for element in self._traffic.overdue_elements():
                 if element not in lost_elements:
                     end = self.enqueued[element]

@@ -50,9 +50,9 @@ class Traffic(NamedTuple):
         later, was still there.
         """
         skipped = list(self._skipped_elements()) if in_time else []
-        other_missing = {
-            element: span for element, span in self.missing.items() if element not in skipped
-        }
+        other_missing = dict(self.missing)
+        for element in skipped:
+            del other_missing[element]
         return skipped + _unexplained(_deadlines(other_missing, self.drains), self.unknown)
 
     def _skipped_elements(self) -> Iterator[Any]:

@@ -23,12 +23,12 @@ quantile, the time from when an element was known to the last read that missed i
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from itertools import islice
 from typing import Any, Final
 
 from splitbrain.checkers.budget import Budget
-from splitbrain.checkers.convergence import healed_ns
+from splitbrain.checkers.convergence import FinalReads, healed_ns
 from splitbrain.checkers.result_text import LISTED_MAX, anomaly, result, show, unknown, when
 from splitbrain.checkers.set_elements import NEVER, Read, SetObservations
 from splitbrain.checkers.set_full import SetFullChecker
@@ -44,12 +44,13 @@ class ReplicatedSetChecker:
 
     Args:
         settle_s: seconds that an element may take to reach every node.
+        final: the last reads, if they do not follow from nodes and times.
 
     The option ``converge-seconds`` of ``check`` overrides it.
     """
 
-    def __init__(self, *, settle_s: float = 0.0) -> None:
-        self.settle_s = settle_s
+    def __init__(self, *, settle_s: float = 0.0, final: FinalReads | None = None) -> None:
+        self.settle_s, self.final = settle_s, final
 
     def check(self, history: History, options: Mapping[str, Any], budget: Budget) -> Result:
         settle_s = float(options.get("converge-seconds", self.settle_s))
@@ -57,15 +58,14 @@ class ReplicatedSetChecker:
         if not observations.complete:
             return unknown("budget", "undecided within the budget", kernel="everywhere")
         last_reads = {
-            read.invoke.node or read.invoke.process: read for read in observations.reads
+            read.invoke.node or read.invoke.process: read
+            for read in observations.reads
+            if self.final is None or read.invoke.index in self.final.invocations
         }
-        last_heal_ns, settle_ns = healed_ns(history), round(settle_s * 1e9)
-        # For each known element its number, and the time by which every node must have it.
-        deadlines = {
-            freeze(observations.elements[n]): (
-                n,
-                max(last_heal_ns, history.at(int(i)).time_ns) + settle_ns,
-            )
+        is_due = self._due_test(history, settle_s)
+        # For each known element its number, and the event from which it is known.
+        known = {
+            freeze(observations.elements[n]): (n, history.at(int(i)))
             for n, i in enumerate(observations.known)
             if i < NEVER
         }
@@ -74,10 +74,8 @@ class ReplicatedSetChecker:
         missing: dict[str, int] = {}
         for node, read in last_reads.items():
             read_elements = {freeze(element) for element in read.completion.value or ()}
-            absent = [
-                number for element, number in deadlines.items() if element not in read_elements
-            ]
-            overdue = [number for number, due_ns in absent if read.invoke.time_ns >= due_ns]
+            absent = [entry for element, entry in known.items() if element not in read_elements]
+            overdue = [number for number, since in absent if is_due(since, read.invoke)]
             if absent:
                 absent_counts[node] = len(absent)
             if overdue:
@@ -90,7 +88,7 @@ class ReplicatedSetChecker:
         count = len(nodes_without) + len(anomalies)
         stats = {
             "nodes": len(last_reads),
-            "elements": len(deadlines),
+            "elements": len(known),
             "settle_s": settle_s,
             "missing": missing,
             "lost_count": len(nodes_without),
@@ -99,24 +97,32 @@ class ReplicatedSetChecker:
         if not count and absent_counts:
             node, number = next(iter(absent_counts.items()))
             text = (
-                f"the last read of {node} misses {number} of {len(deadlines)} elements, but was too "
+                f"the last read of {node} misses {number} of {len(known)} elements, but was too "
                 "early to tell"
             )
             return unknown("too-early", text, stats=stats, kernel="everywhere")
-        if not deadlines or not last_reads:
-            text = "no element was known" if not deadlines else "no node was read"
+        if not count and not (known and last_reads):
+            text = "no element was known" if not known else "no node was read"
             return unknown("vacuous", text, stats=stats, kernel="everywhere")
         anomalies += islice(_anomalies(observations, last_reads, nodes_without), LISTED_MAX)
         more = f"; missing: {', '.join(f'{n} at {node}' for node, n in missing.items())}"
         latencies = set_result.stats["stable_latencies_s"] or {}
         summary = (
-            f"{len(last_reads)} nodes had all {len(deadlines)} elements at the end; an element reached "
+            f"{len(last_reads)} nodes had all {len(known)} elements at the end; an element reached "
             f"all nodes after {latencies.get('0.5', 0):.3f} s (median), "
             f"{latencies.get('1', 0):.3f} s at most"
         )
         return result(
             "everywhere", anomalies, stats, summary, more=more if missing else None, count=count
         )
+
+    def _due_test(self, history: History, settle_s: float) -> Callable[[Op, Op], bool]:
+        """Whether an element that is known since an event must be in a read with that invocation."""
+        if self.final is not None:
+            first_read = min(self.final.invocations, default=-1) if self.final.settled else -1
+            return lambda since, _read: since.index < first_read
+        last_heal_ns, settle_ns = healed_ns(history), round(settle_s * 1e9)
+        return lambda since, read: read.time_ns >= max(last_heal_ns, since.time_ns) + settle_ns
 
 
 def _anomalies(

@@ -299,4 +299,3 @@ def _stats(sets: Sequence[_Outcomes]) -> dict[str, Any]:
 
 
 CHECKERS = {"set": SetFullChecker}
-FILE_MODELS = CHECKERS

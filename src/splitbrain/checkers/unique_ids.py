@@ -87,4 +87,3 @@ def _range(ids: Sequence[Any]) -> list[Any] | None:
 
 
 CHECKERS = {"unique-ids": UniqueIdsChecker}
-FILE_MODELS = CHECKERS

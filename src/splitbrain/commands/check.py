@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import contextlib
+import os
 import time
 from collections.abc import Mapping
 from pathlib import Path
@@ -11,10 +13,20 @@ import msgspec
 
 from splitbrain.catalog import Catalog, parts_of
 from splitbrain.checkers.budget import Budget, BudgetExhausted
+from splitbrain.checkers.file_models.base import FileModel
 from splitbrain.checkers.isolation.appends import NoTransactions
+from splitbrain.checkers.isolation.levels import level_of, strongest, weaker
 from splitbrain.checkers.linearizable.checker import LinearizableChecker
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Result
-from splitbrain.commands.judge import judge_history, judge_run, make_checker
+from splitbrain.commands.check_options import CheckOptions as CheckOptions
+from splitbrain.commands.check_options import (
+    changes_claim,
+    flag,
+    reject_file_options,
+    run_checkers,
+    with_one_level,
+)
+from splitbrain.commands.judge import applicable_options, judge_history, judge_run, make_checker
 from splitbrain.commands.limits import enforced, rare_garbage_collection
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import BadOperation, HostError, MalformedFile, RequestError
@@ -24,9 +36,13 @@ from splitbrain.history.contradictions import (
     find_contradictions,
     with_refused_cas,
 )
+from splitbrain.history.copies import plain_file
 from splitbrain.history.event_order import Order, OrderedEvents
-from splitbrain.history.formats import Recorded, refuse_deep_nesting
+from splitbrain.history.formats import Recorded
 from splitbrain.history.history import History
+from splitbrain.history.jepsen_store import find_test, latest_test
+from splitbrain.history.op import Op
+from splitbrain.nesting import refuse_deep_nesting
 from splitbrain.results.overview import with_overview
 from splitbrain.results.run_result import (
     complete_result,
@@ -40,47 +56,6 @@ _BUDGET_S: Final = 60.0
 _READS: Final = ("read", "get")
 _TRANSACTIONS: Final = ("list-append", "rw-register")
 """Models that consider the order of each client's operations themselves."""
-_MODEL_OPTIONS: Final = (
-    "initial", "nil_reads", "engine", "linearizable", "level", "versions", "witness", "order",
-)  # fmt: skip
-"""Options that are passed on to the model."""
-_JEPSEN_FILES: Final = ("history.edn", "history.txt", "jepsen.log")
-
-
-class CheckOptions(msgspec.Struct, frozen=True, kw_only=True):
-    """How to check.
-
-    Attributes:
-        model: name of a model; None: that of the format or the run.
-        initial: the object's initial value, as JSON; None for absent.
-        nil_reads: ``value`` or ``wildcard``; None: as is usual for the format (EDN: wildcard).
-        format: of history files.
-        linearizable: for the model ``set``: a stale element is an anomaly.
-        level: for transactions: the isolation level that they must have.
-        versions: for transactions over registers: what may be assumed about the order of versions.
-        independent: a file's values are ``[key value]``; None: deduced from its reads.
-        budget_seconds: wall time for each path, including reading; None: a run's own
-            ``check-seconds``, else 60.
-        budget_mb: memory of this process.
-        report: where to write a report, or None.
-        witness: if the history is linearizable, show an order that fits.
-        order: the field of completions that contains the server's order of operations.
-    """
-
-    model: str | None = None
-    initial: Any = None
-    nil_reads: str | None = None
-    format: str = "auto"
-    engine: str = "auto"
-    linearizable: bool = False
-    level: str | None = None
-    versions: str | None = None
-    independent: bool | None = None
-    budget_seconds: float | None = None
-    budget_mb: float = 2048.0
-    report: Path | None = None
-    witness: bool = False
-    order: str | None = None
 
 
 class Checked(msgspec.Struct, frozen=True, kw_only=True):
@@ -99,7 +74,7 @@ class Checked(msgspec.Struct, frozen=True, kw_only=True):
 def check_path(
     path: Path, options: CheckOptions, catalog: Catalog, *, began: float | None = None
 ) -> Checked:
-    """Judge one run directory or history file.
+    """Check a run directory, the directory of a Jepsen or Maelstrom test, or a history file.
 
     Args:
         path: of the directory or file.
@@ -113,37 +88,56 @@ def check_path(
     if not path.exists():
         raise RequestError(f"{path}: no such file or directory")
     began = time.monotonic() if began is None else began
-    if path.is_dir():
-        return _check_run(path, options, catalog, began)
+    with refuse_deep_nesting(path):
+        if not path.is_dir():
+            return _check_file(path, options, catalog, began)
+        path = path if is_run(path) else latest_test(path)
+        check = _check_run if is_run(path) else _check_jepsen_test
+        return check(path, options, catalog, began)
+
+
+def _check_jepsen_test(
+    path: Path, options: CheckOptions, catalog: Catalog, began: float
+) -> Checked:
+    """Check a test's history; its directory provides the model and options that were not given."""
+    test = find_test(path)
+    notes = [f"{path}: reading {test.history.name}"]
+    if options.model is None and test.model is not None:
+        options = msgspec.structs.replace(options, model=test.model)
+        notes.append(f"{path}: the model is {test.model}, according to {test.model_source}")
+    given = options.model_options()
+    stated = test.options(options.model or "")
+    if "initial" in given:  # it states the accounts and the total
+        given |= {"accounts": None, "total": None}
+    stated = with_one_level(path, {name: stated[name] for name in stated if name not in given})
+    notes += [
+        f"{path}: {flag(name)} is {stated[name]}, according to jepsen.log" for name in stated
+    ]
+    checked = _check_file(test.history, options, catalog, began, stated)
+    return msgspec.structs.replace(checked, path=path, notes=(*notes, *checked.notes))
+
+
+def _check_file(
+    path: Path,
+    options: CheckOptions,
+    catalog: Catalog,
+    began: float,
+    stated: Mapping[str, Any] = {},
+) -> Checked:
+    """Check a history file; ``stated`` are the model's options according to the file's directory."""
     budget = _budget(options, began)
+    file_model = _file_model(options.model, catalog)
+    if options.independent is None and _has_structured_values(options.model, catalog):
+        options = msgspec.structs.replace(options, independent=False)
     try:
-        with enforced(budget):
-            recorded = formats.read(path, options.format, independent=options.independent)
+        with contextlib.ExitStack() as stack:
+            with enforced(budget):
+                file = stack.enter_context(plain_file(path))
+                recorded = formats.read(file, options.format, independent=options.independent)
+            recorded = msgspec.structs.replace(recorded, options={**recorded.options, **stated})
+            judgement = _judge_file(file, recorded, options, catalog, budget)
     except BudgetExhausted as spent:
         return _unread_result(path, path, options, str(spent))
-    model = options.model or recorded.model
-    if model is None:
-        raise RequestError(
-            f"{path}: a {recorded.format} history does not say what it is a history of; "
-            "give --model, such as register (see splitbrain list models), or --txn "
-            "list-append|rw-register"
-        )
-    with refuse_deep_nesting(path):
-        try:
-            with enforced(budget):
-                contradictions = find_contradictions(
-                    recorded.history, transactions=model in _TRANSACTIONS
-                )
-            judgement = _judge_recorded(recorded, model, options, catalog, budget)
-        except (BadOperation, NoTransactions, Contradiction) as error:
-            line = None
-            if error.op is not None:
-                line = formats.line_of(
-                    path, recorded.format, error.op, independent=options.independent
-                )
-            raise MalformedFile(path, line, error.problem) from error
-        except BudgetExhausted as spent:
-            return _unread_result(path, path, options, str(spent))
     result = judgement.result
     if options.report is not None:
         _write_report(judgement.history, result, path, options.report)
@@ -152,12 +146,103 @@ def check_path(
         result=result,
         sentence=verdict_sentence(result, judgement.history),
         operations=sum(op.type == "invoke" and op.process >= 0 for op in judgement.history),
-        notes=(*recorded.notes, *contradictions, *judgement.notes, *_level_notes(result)),
+        notes=(*recorded.notes, *judgement.notes, *_result_notes(result, file_model)),
     )
 
 
-def _level_notes(result: Result) -> tuple[str, ...]:
-    """For transactions: which isolation levels hold, and under which assumptions."""
+def _judge_file(
+    file: str | os.PathLike[str],
+    recorded: Recorded,
+    options: CheckOptions,
+    catalog: Catalog,
+    budget: Budget,
+) -> _Judgement:
+    """The verdict of a file that was read; an error in an operation is reported with its line."""
+    model = options.model or recorded.model
+    if model is None:
+        needed = "--txn list-append or --txn rw-register"
+        if options.level is None:
+            needed = f"--model, such as register (see splitbrain list models), or {needed}"
+        raise RequestError(
+            f"{file}: a {recorded.format} history does not say what it is a history of; "
+            f"give {needed}"
+        )
+    if recorded.format == formats.PLUME:
+        _reject_real_time(file, options)
+    try:
+        notes: tuple[str, ...] = ()
+        if not _has_structured_values(model, catalog):
+            with enforced(budget):
+                notes = find_contradictions(
+                    recorded.history, transactions=model in _TRANSACTIONS
+                )
+        judgement = _judge_recorded(recorded, model, options, catalog, budget)
+    except (BadOperation, NoTransactions, Contradiction) as error:
+        raise _located(error, file, recorded.format, options.independent) from error
+    result = judgement.result
+    if recorded.format == formats.PLUME and "holds" in result.stats:
+        result = _without_real_time_levels(result)
+    return _Judgement(result, judgement.history, (*notes, *judgement.notes))
+
+
+def _located(
+    error: BadOperation | NoTransactions | Contradiction,
+    file: str | os.PathLike[str],
+    format_: str,
+    independent: bool | None,
+) -> MalformedFile:
+    """The error with the line of its event, or with the event's number if there are no lines."""
+    if error.op is None:
+        return MalformedFile(file, None, error.problem)
+    line = formats.line_of(file, format_, error.op, independent=independent)
+    prefix = f"event {error.op.index}: " if line is None else ""
+    return MalformedFile(file, line, prefix + error.problem)
+
+
+def _file_model(model: str | None, catalog: Catalog) -> type[FileModel] | None:
+    factory = None if model is None else catalog.models.get(model)
+    return factory if isinstance(factory, type) and issubclass(factory, FileModel) else None
+
+
+def _has_structured_values(model: str | None, catalog: Catalog) -> bool:
+    file_model = _file_model(model, catalog)
+    return file_model is not None and file_model.has_structured_values
+
+
+def _needs_real_time(level: str) -> bool:
+    return "strong-read-uncommitted" in weaker(level)
+
+
+def _without_real_time_levels(result: Result) -> Result:
+    """The result without claims about real time, which hold trivially if it was not recorded."""
+    holding = set[str]().union(*map(weaker, result.stats["holds"]))
+    stats = {
+        **result.stats,
+        "holds": strongest([level for level in holding if not _needs_real_time(level)]),
+        "ruled_out": [
+            level for level in result.stats["ruled_out"] if not _needs_real_time(level)
+        ],
+    }
+    return msgspec.structs.replace(result, stats=stats)
+
+
+def _reject_real_time(file: str | os.PathLike[str], options: CheckOptions) -> None:
+    """Reject options that need the real-time order of transactions, for a format without it."""
+    if options.level and _needs_real_time(level_of(options.level)):
+        given, remedy = f"--level {options.level}", "choose a strong-session- level"
+    elif "realtime" in (options.versions or ""):
+        given, remedy = "--versions realtime", "remove it"
+    else:
+        return
+    raise RequestError(
+        f"{file}: {given} depends on real time, which this format does not record; {remedy}"
+    )
+
+
+def _result_notes(result: Result, file_model: type[FileModel] | None) -> tuple[str, ...]:
+    """What a file model has inferred; for transactions, the levels that hold and the assumptions."""
+    if file_model is not None:
+        return result.assumed
     if "ruled_out" not in result.stats:
         return ()
     holding, ruled_out = (" and ".join(result.stats[name]) for name in ("holds", "ruled_out"))
@@ -192,11 +277,8 @@ class _Judge(msgspec.Struct, frozen=True):
         checker = make_checker(self.catalog, self.model, self.given)
         if not isinstance(checker, LinearizableChecker):
             return UNKNOWN, None
-        # It loads numpy.
-        from splitbrain.checkers.linearizable.coarse_clocks import decide_instants
-
         with enforced(self.budget, 1.0):
-            return decide_instants(with_refused_cas(history), checker.model, self.budget)
+            return checker.decide_instants(history, self.budget)
 
 
 def _judge_recorded(
@@ -209,30 +291,38 @@ def _judge_recorded(
     """The verdict of a file, with a note if it depends on the meaning of a read of nil."""
     judge = _make_judge(model, recorded.options, options, catalog, budget)
     judgement = _judge_all_orders(recorded.settled, judge)
-    assumes_wildcard = (
-        options.nil_reads is None and recorded.options.get("nil_reads") == "wildcard"
-    )
-    if not assumes_wildcard or judgement.result.verdict != VALID:
+    assumes_wildcard = options.nil_reads is None and judge.given.get("nil_reads") == "wildcard"
+    is_vacuous = judgement.result.reason == "vacuous"
+    if not assumes_wildcard or not (judgement.result.verdict == VALID or is_vacuous):
         return judgement
-    if not any(
-        op.type == "ok" and op.value is None and op.f in _READS for op in recorded.history
-    ):
+    if not any(map(_reads_nil, recorded.history)):
         return judgement
     strict_judge = msgspec.structs.replace(judge, given={**judge.given, "nil_reads": "value"})
     strict_result = _judge_all_orders(recorded.settled, strict_judge).result
-    if strict_result.verdict == VALID:
+    verdict = judgement.result.verdict
+    if strict_result.verdict == verdict:
         return judgement
-    strict_verdict = (
-        "it is INVALID" if strict_result.verdict == INVALID else "it is not decided"
+    strict_verdict = {VALID: "valid", INVALID: "INVALID"}.get(
+        strict_result.verdict, "not decided"
     )
     note = (
-        'valid as long as a read of nil means "not known", as in Knossos\'s histories; if it means '
-        f'"nothing there", {strict_verdict}: {strict_result.summary} (--nil-reads value takes it so)'
+        f'{verdict} as long as a read of nil means "not known", as in Knossos\'s histories; if it '
+        f'means "nothing there", it is {strict_verdict}: {strict_result.summary} (--nil-reads value '
+        "takes it so)"
     )
     result = msgspec.structs.replace(
         judgement.result, assumed=(*judgement.result.assumed, note)
     )
     return msgspec.structs.replace(judgement, result=result, notes=(*judgement.notes, note))
+
+
+def _reads_nil(op: Op) -> bool:
+    """Whether a successful read, or a read in a successful transaction, returned nil."""
+    if op.type != "ok":
+        return False
+    if op.f == "txn" and isinstance(op.value, list):
+        return any(isinstance(micro, list) and micro[2:] == [None] for micro in op.value)
+    return op.value is None and op.f in _READS
 
 
 def _judge_all_orders(events: OrderedEvents, judge: _Judge) -> _Judgement:
@@ -286,7 +376,7 @@ def _judge_order(order: Order, judge: _Judge) -> _Judgement:
     if verdict == VALID:
         return judgement
     if verdict == INVALID:
-        history = with_refused_cas(order.history).by_key()[key]
+        history = order.history.by_key()[key]
         return _Judgement(judge(history), order.history)
     return _undecided(
         judgement,
@@ -334,12 +424,13 @@ def _write_report(history: History, result: Result, source: Path, path: Path) ->
 
 
 def _check_run(path: Path, options: CheckOptions, catalog: Catalog, began: float) -> Checked:
-    if not is_run(path):
-        jepsen_file = next(
-            (path / name for name in _JEPSEN_FILES if (path / name).is_file()), None
+    reject_file_options(path, options)
+    file = path / "history.jsonl"
+    if not file.exists() and file.with_suffix(".jsonl.gz").exists():
+        raise RequestError(
+            f"{path}: the run's history is compressed; decompress {file}.gz, or check that file "
+            "with --model or --txn"
         )
-        hint = "" if jepsen_file is None else f"; for Jepsen's history give {jepsen_file}"
-        raise RequestError(f"{path}: not a run directory (it has no spec.json){hint}")
     spec = read_spec(path / "spec.json")
     default_s = (
         _BUDGET_S if options.model is not None else spec.options.get("check-seconds", _BUDGET_S)
@@ -349,35 +440,28 @@ def _check_run(path: Path, options: CheckOptions, catalog: Catalog, began: float
         with enforced(budget):
             run: StoredRun = read_run(path)
     except BudgetExhausted as spent:
-        return _unread_result(path, path / "history.jsonl", options, str(spent))
+        return _unread_result(path, file, options, str(spent))
     notes = run.notes
     if options.model is not None:
         try:
             result = _make_judge(options.model, {}, options, catalog, budget)(run.history)
         except BadOperation as error:
-            file = path / "history.jsonl"
-            line = formats.line_of(file, "jsonl", error.op)
-            raise MalformedFile(file, line, error.problem) from error
+            raise _located(error, file, "jsonl", independent=False) from error
+        file_model = _file_model(options.model, catalog)
+        notes = (*notes, *_result_notes(result, file_model))
     else:
-        checker_options: dict[str, Any] = {"witness": options.witness}
-        parts = parts_of(run.spec, catalog)
-        if options.order is not None:
-            checkers = parts.workload.checkers.values()
-            if not any(isinstance(checker, LinearizableChecker) for checker in checkers):
-                raise RequestError(
-                    f"{path}: --order is for operations that must be linearizable, and those of "
-                    f"{run.spec.workload} need not be"
-                )
-            checker_options["order"] = options.order
+        parts, checker_options = run_checkers(path, run.spec, options, catalog)
         result = judge_run(parts, run.history, budget, **checker_options)
-        result = complete_result(result, run.spec, run.history, run.events)
-        result = with_tried_faults(result, tried_faults_of(run.result))
-        try:
-            write_result(path, with_overview(result, run))
-        except (
-            HostError
-        ) as error:  # an archive that may only be read can be judged all the same
-            notes = (*notes, f"{error}; the verdict was not kept")
+        result = complete_result(result, parts.spec, run.history, run.events)
+        if changes_claim(options):
+            notes = (*notes, f"{path}: checked with other settings; result.json is unchanged")
+            run = msgspec.structs.replace(run, spec=parts.spec)
+        else:
+            result = with_tried_faults(result, tried_faults_of(run.result))
+            try:
+                write_result(path, with_overview(result, run))
+            except HostError as error:  # a read-only archive can still be checked
+                notes = (*notes, f"{error}; the verdict was not kept")
     if options.report is not None:
         from splitbrain.commands.report import write_run_report
 
@@ -401,10 +485,10 @@ def _make_judge(
     budget: Budget,
 ) -> _Judge:
     """A judge for a model; ``recorded`` are the options that follow from the file's format."""
-    defaults = CheckOptions()
-    given_options = {
-        name: getattr(options, name)
-        for name in _MODEL_OPTIONS
-        if getattr(options, name) != getattr(defaults, name)
-    }
-    return _Judge(model, {**recorded, **given_options}, catalog, budget)
+    if options.level is not None and not applicable_options(catalog, model, {"level": None}):
+        raise RequestError(
+            f"--level is for transactions, and --model {model} has none; use --txn list-append or "
+            "--txn rw-register, or remove the option"
+        )
+    given = {**applicable_options(catalog, model, recorded), **options.model_options()}
+    return _Judge(model, given, catalog, budget)

@@ -4,7 +4,7 @@
     splitbrain export store/latest --format edn --key k3           one key, for Knossos
     splitbrain export history.edn --format jsonl                   for jq, pandas, splitbrain
 
-It reads a run directory, or a history file of any format that ``check`` reads.  Nothing is lost,
+It reads every directory and every history file that ``check`` reads.  Nothing is lost,
 except that EDN leaves out the harness's own operations, which Elle and Knossos do not understand,
 unless the user asks for them.
 """
@@ -25,6 +25,7 @@ from splitbrain.errors import HostError, RequestError, UnknownName
 from splitbrain.history import formats
 from splitbrain.history.edn import write_lines
 from splitbrain.history.history import freeze
+from splitbrain.history.jepsen_store import find_test, latest_test
 from splitbrain.history.jsonl import encode_op
 from splitbrain.history.op import NEMESIS, Op
 from splitbrain.results.runs import is_run, read_spec
@@ -112,8 +113,9 @@ def _source(path: Path, source: str) -> tuple[Path, str]:
         raise RequestError(f"{path}: no such file or directory")
     if not path.is_dir():
         return path, source
+    path = path if is_run(path) else latest_test(path)
     if not is_run(path):
-        raise RequestError(f"{path}: not a run directory (it has no spec.json)")
+        return find_test(path).history, source
     read_spec(path / "spec.json")  # refuses what a newer version wrote
     return path / "history.jsonl", "jsonl"
 

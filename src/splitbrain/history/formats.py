@@ -5,18 +5,15 @@ Some formats determine more than the events: the model of the history, or the me
 
 from __future__ import annotations
 
-import contextlib
 import os
 import re
-import shutil
-import tempfile
-from collections.abc import Callable, Iterator, Mapping
-from pathlib import Path
+from collections.abc import Callable, Mapping
 from typing import Any, Final
 
 import msgspec
 
-from splitbrain.errors import MalformedFile, UnknownName
+from splitbrain.errors import MalformedFile, RequestError, UnknownName
+from splitbrain.history.copies import plain_file
 from splitbrain.history.edn import gather_edn
 from splitbrain.history.edn_ops import unmarked
 from splitbrain.history.event_order import FileEvents, OrderedEvents, order_events
@@ -33,8 +30,11 @@ from splitbrain.history.jepsen_text import (
 )
 from splitbrain.history.jsonl import gather
 from splitbrain.history.op import Op
+from splitbrain.history.plume import START, gather_plume, without_real_time
 from splitbrain.history.text import head_of
+from splitbrain.nesting import refuse_deep_nesting
 
+PLUME: Final = "plume"
 _KV_LINE: Final = re.compile(r"\{:process\b.*:f :(?:get|put|append)\b.*:key ")
 _KEYED_READ: Final = re.compile(r":invoke\s+:read\s+\[")
 _JSON: Final = re.compile(r'[\[\s]*\{\s*["\']|\[\s*\]')
@@ -53,6 +53,7 @@ _FORMAT_TABLE: Final[Mapping[str, _Format]] = {
     "jepsen-log": (gather_jepsen_text, None, {"nil_reads": "wildcard"}),
     "etcd-log": (gather_etcd_log, "cas-register", {}),
     "kv-text": (gather_kv_text, "kv", {"initial": ""}),
+    PLUME: (gather_plume, "rw-register", {"level": "strong-session-serializable"}),
 }
 """For each format its reader, the model that it determines, and the options of that model."""
 FORMATS: Final = tuple(_FORMAT_TABLE)
@@ -64,9 +65,9 @@ class Recorded(msgspec.Struct, frozen=True, kw_only=True):
     Attributes:
         history: the events.
         format: one of FORMATS.
-        model: the linearizability model, if the format determines it.
-        options: for that model: ``initial``, and ``nil_reads`` (EDN: ``wildcard``, Knossos's meaning
-            of an ok read of nil; use ``value`` for histories that splitbrain wrote).
+        model: the model, if the format determines it.
+        options: for that model: ``initial``, ``level``, and ``nil_reads`` (EDN: ``wildcard``,
+            Knossos's meaning of an ok read of nil; use ``value`` for histories that splitbrain wrote).
         notes: for the reader of the verdict, such as a dropped last line.
         settled: all possible orders of the events; ``history`` has the first.
     """
@@ -91,9 +92,12 @@ def recognise(path: str | os.PathLike[str]) -> str:
     Raises:
         MalformedFile: the file cannot be read, or has no known format.
     """
-    lines = head_of(path).split("\n")
+    with plain_file(path) as file:
+        lines = head_of(file).split("\n")
     significant = [line for line in map(str.strip, lines) if line and not COMMENT.match(line)]
     first = significant[0] if significant else ""
+    if START.match(first):
+        return PLUME
     if ETCD_LINE.fullmatch(first):
         return "jepsen-log" if any(map(_is_other_log, significant)) else "etcd-log"
     if is_event(first) or is_log_line(first):
@@ -124,7 +128,7 @@ def read(
     *,
     independent: bool | None = None,
 ) -> Recorded:
-    """Read a history file.
+    """Read a history file, which may be a pipe or be compressed with gzip.
 
     Args:
         path: the file.
@@ -135,16 +139,14 @@ def read(
         UnknownName: there is no such format.
         MalformedFile: the file does not have that format.
     """
-    with refuse_deep_nesting(path):
-        if Path(path).is_fifo():
-            return _read_pipe(path, format, independent)
-        return _read(path, recognise(path) if format == "auto" else format, independent)
+    with refuse_deep_nesting(path), plain_file(path) as file:
+        return _read(file, recognise(file) if format == "auto" else format, independent)
 
 
 def line_of(
     path: str | os.PathLike[str], format_: str, op: Op, *, independent: bool | None = None
 ) -> int | None:
-    """The line of an event in its file; None if the format has no lines."""
+    """The line of an event in its file (see ``plain_file``); None if the format has no lines."""
     source, target = _gather(path, format_, independent), _without_index(op)
     # The file may have equal events: the one at position ``op.index`` is tried first.
     for position in sorted(range(len(source.ops)), key=lambda position: position != op.index):
@@ -158,39 +160,13 @@ def _without_index(op: Op) -> Op:
     return msgspec.structs.replace(op, index=-1, ext=None)
 
 
-@contextlib.contextmanager
-def refuse_deep_nesting(path: str | os.PathLike[str]) -> Iterator[None]:
-    """Report values that are nested too deeply as an error in the file."""
-    try:
-        yield
-    except RecursionError:
-        problem = (
-            "has a value that is nested too deeply; at most a few hundred levels are possible"
-        )
-        raise MalformedFile(path, None, problem) from None
-
-
-def _read_pipe(
-    path: str | os.PathLike[str], format_: str, independent: bool | None
-) -> Recorded:
-    """Read a copy, because the reader needs the file more than once."""
-    with tempfile.NamedTemporaryFile() as copy:
-        with Path(path).open("rb") as pipe:
-            shutil.copyfileobj(pipe, copy)
-        copy.flush()
-        try:
-            recorded = read(copy.name, format_, independent=independent)
-        except MalformedFile as error:
-            raise MalformedFile(path, error.line, error.problem) from error
-    notes = tuple(note.replace(copy.name, str(path)) for note in recorded.notes)
-    return msgspec.structs.replace(recorded, notes=notes)
-
-
 def _read(path: str | os.PathLike[str], format_: str, independent: bool | None) -> Recorded:
     if format_ not in _FORMAT_TABLE:
         raise UnknownName("format", format_, FORMATS)
     _, model, options = _FORMAT_TABLE[format_]
     settled = order_events(_gather(path, format_, independent))
+    if format_ == PLUME:
+        settled = without_real_time(settled)
     return Recorded(
         history=settled.history,
         format=format_,
@@ -204,6 +180,10 @@ def _read(path: str | os.PathLike[str], format_: str, independent: bool | None) 
 def _gather(path: str | os.PathLike[str], format_: str, independent: bool | None) -> FileEvents:
     """The events in the order of the file, with keys split off from their values."""
     gather_events, model, _ = _FORMAT_TABLE[format_]
+    if independent and model is not None:
+        raise RequestError(
+            f"{path}: --independent does not apply to the format {format_}; remove the option"
+        )
     source = _with_times(gather_events(path))
     if model is not None or independent is False:
         return source

@@ -15,6 +15,7 @@ from __future__ import annotations
 import contextlib
 import io
 import os
+import re
 from collections.abc import Iterable, Iterator
 from functools import partial
 from pathlib import Path
@@ -46,6 +47,8 @@ _TIME_DECODER: Final = msgspec.json.Decoder(_TimeField)
 _TIME_ARRAY_DECODER: Final = msgspec.json.Decoder(list[_TimeField])
 _OBJECT_DECODER: Final = msgspec.json.Decoder(_HistoryObject)
 _BLOCK: Final = 1 << 22
+_JEPSEN_FLAG: Final = re.compile(rb'\?"\s*:')
+"""A field such as ``"final?"``, which the decoder of ops would drop."""
 
 encode_op = _ENCODER.encode
 """One op (or any record) as JSON bytes, without newline; equal records give equal bytes."""
@@ -255,6 +258,7 @@ def _torn_length(data: bytes) -> int:
 
 def _ops_of_array(data: bytes) -> tuple[list[Op], tuple[str, ...]]:
     """The ops of an array, or of ``{"history": array}``."""
+    _reject_jepsen_flags(data)
     if not data.startswith(b"["):
         data = bytes(_OBJECT_DECODER.decode(data).history)
     ops, notes = _ARRAY_DECODER.decode(data), tuple[str, ...]()
@@ -269,10 +273,17 @@ def _ops_of_array(data: bytes) -> tuple[list[Op], tuple[str, ...]]:
 
 
 def _ops_of_lines(lines: bytes, strings: dict[str, str]) -> list[Op]:
+    _reject_jepsen_flags(lines)
     ops = _DECODER.decode_lines(lines)
     if ops and ops[0].time_ns == -1 and b'"time"' in lines:
         _set_times(ops, _TIME_DECODER.decode_lines(lines))
     return _with_shared_strings(ops, strings)
+
+
+def _reject_jepsen_flags(data: bytes) -> None:
+    """Leave a file with such fields to ``foreign_json``, which keeps them."""
+    if _JEPSEN_FLAG.search(data):
+        raise msgspec.DecodeError("a field of Jepsen")
 
 
 def _set_times(ops: list[Op], times: list[_TimeField]) -> None:

@@ -1,0 +1,156 @@
+"""``bank`` for files.
+
+    {:type :invoke, :f :transfer, :value {:from 0, :to 1, :amount 5}}
+    {:type :ok, :f :read, :value {0 95, 1 5}}       older tests: [95 5]
+
+As in Jepsen, a read may omit an account, which then counts as empty: some tests delete such accounts.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from typing import Any, Final
+
+from splitbrain.checkers.bank import BankChecker, balances_of
+from splitbrain.checkers.file_models.base import (
+    Context,
+    FileModel,
+    allows,
+    bad_value,
+    excerpt,
+    is_integer,
+    require_no_argument,
+    require_no_result,
+    unless_unobserved,
+)
+from splitbrain.checkers.result_text import acknowledged
+from splitbrain.checkers.verdict import Result
+from splitbrain.errors import RequestError
+from splitbrain.history.history import History
+from splitbrain.history.op import Op
+
+_ACCOUNTS_MAX: Final = 1_000_000
+
+
+class Bank(FileModel):
+    """Transfers between accounts never change the total of all balances.
+
+    Args:
+        accounts: their number (they are numbered from 0), or their names; None: inferred.
+        total: the sum of all balances; None: inferred.
+        initial: the initial balances, instead of ``accounts`` and ``total``.
+        negative_balances: whether a balance may be negative.
+        level: the isolation level; one that allows lost updates also allows a wrong total.
+    """
+
+    noun = "a bank"
+    functions = ("transfer", "read")
+
+    def __init__(
+        self,
+        accounts: str | Sequence[Any] | None = None,
+        total: int | None = None,
+        initial: Any = None,
+        negative_balances: bool = False,
+        level: str | None = None,
+    ) -> None:
+        self._accounts = None if accounts is None else _account_names(accounts)
+        if total is not None and not is_integer(total):
+            raise RequestError(f"--total must be an integer, not {excerpt(total)}")
+        self._total = total
+        if initial is not None:
+            if accounts is not None or total is not None:
+                raise RequestError(
+                    "--initial replaces --accounts and --total; remove one of them"
+                )
+            balances = balances_of(initial) if _are_balances(initial) else {}
+            if not balances or None in balances.values():
+                raise RequestError(
+                    '--initial must be the balances of a bank, such as {"0": 100, "1": 0} or '
+                    f"[100, 0], not {excerpt(initial)}"
+                )
+            self._accounts, self._total = frozenset(balances), sum(balances.values())
+        self._negative = negative_balances
+        self._allows_lost_updates = allows(level, "update-atomic")
+
+    def _validate(self, invoke: Op, ok: Op | None) -> None:
+        if invoke.f == "read":
+            require_no_argument(invoke, ok)
+            if ok is not None and ok.value is not None and not _are_balances(ok.value):
+                raise bad_value(ok, "a map from accounts to integer balances")
+            return
+        value = invoke.value
+        if not (
+            isinstance(value, Mapping)
+            and value.keys() == {"from", "to", "amount"}
+            and is_integer(value["amount"])
+            and all(type(value[side]) in (int, str) for side in ("from", "to"))
+        ):
+            raise bad_value(invoke, "a map of two accounts, from and to, and an integer amount")
+        if self._accounts is not None and not self._accounts.issuperset(_accounts_of(invoke)):
+            raise bad_value(invoke, f"two of the bank's {len(self._accounts)} accounts")
+        require_no_result(invoke, ok)
+
+    def _check(self, history: History, context: Context) -> Result:
+        reads = [balances_of(end.value) for _, end in acknowledged(history, "read")]
+        accounts, total = self._accounts, self._total
+        if accounts is None:
+            transfers = (op for op in history if op.f == "transfer" and op.type == "invoke")
+            accounts = frozenset(next(filter(None, reads), ())).union(
+                *map(_accounts_of, transfers)
+            )
+            context.notes.append(
+                f"inferred {len(accounts)} accounts from the first read and the transfers; "
+                "--accounts sets them"
+            )
+        if total is None and any(reads):
+            totals = Counter(sum(filter(None, read.values())) for read in reads if read)
+            # Lost updates make the total drift, so the first read counts unless it is an outlier.
+            majority = (value for value, count in totals.items() if 2 * count > len(reads))
+            total = next(majority, next(iter(totals)))
+            context.notes.append(
+                f"inferred a total of {total} from {totals[total]} of {len(reads)} reads; a total "
+                "that is wrong in every read is only detected with --total"
+            )
+        if any(read and not accounts <= read.keys() for read in reads):
+            context.notes.append(
+                "some reads omit accounts, which count as having a balance of 0"
+            )
+        result = BankChecker.of_accounts(
+            accounts, total or 0, negative=self._negative, lawful=self._allows_lost_updates
+        ).check(history, {}, context.budget)
+        if any(anomaly.kind == "negative-balance" for anomaly in result.anomalies):
+            context.notes.append(
+                "negative balances are anomalies unless --negative-balances is given"
+            )
+        return unless_unobserved(result, sum(map(bool, reads)), "no read returned any balance")
+
+
+def _account_names(accounts: str | Sequence[Any]) -> frozenset[str]:
+    if not isinstance(accounts, str):
+        names = list(map(str, accounts)) if isinstance(accounts, Sequence) else []
+    elif accounts.strip().isdecimal():
+        count = int(accounts) if len(accounts) < 20 else 0
+        names = list(map(str, range(count))) if count <= _ACCOUNTS_MAX else []
+    else:
+        names = [name.strip().removeprefix(":") for name in accounts.split(",")]
+    if not all(names) or len(set(names)) < max(2, len(names)):
+        raise RequestError(
+            f"--accounts must be a number from 2 to {_ACCOUNTS_MAX:,}, or distinct names separated "
+            f"by commas, not {excerpt(accounts)}"
+        )
+    return frozenset(names)
+
+
+def _accounts_of(transfer: Op) -> tuple[str, str]:
+    return str(transfer.value["from"]), str(transfer.value["to"])
+
+
+def _are_balances(value: Any) -> bool:
+    """Whether a value is a map or list of balances; a balance of nil is an anomaly, not an error."""
+    balances = list(value.values()) if isinstance(value, Mapping) else value
+    return isinstance(balances, list) and all(b is None or is_integer(b) for b in balances)
+
+
+FILE_MODELS = {"bank": Bank}

@@ -1,0 +1,92 @@
+"""Decides which reads of a replicated set or counter must show every acknowledged add.
+
+1. Reads marked ``:final?``, as Maelstrom writes them, unless a waiting time is given.
+2. In a history with times, those that began the waiting time after the last add and the last fault.
+3. In a history without times, each client's last read if it began after the last add.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+from splitbrain.checkers.convergence import FinalReads
+from splitbrain.checkers.file_models.base import Context, has_flag
+from splitbrain.errors import RequestError
+from splitbrain.history.history import History
+from splitbrain.history.op import Op
+
+DEFAULT_WAIT_S: Final = 10.0
+"""The default of a run's ``converge-seconds``, and Maelstrom's wait before its final reads."""
+
+
+def final_reads(history: History, wait_s: float | None, context: Context) -> FinalReads | None:
+    """The final reads, with a note; None if the history has all that the run's checker needs.
+
+    Raises:
+        RequestError: a waiting time is given for a history without times.
+    """
+    operations = list(history.invocations())
+    marked = [(invoke, end) for invoke, end in operations if _is_marked(invoke, end)]
+    if marked and wait_s is None:
+        reads = [invoke for invoke, end in marked if end is not None and end.type == "ok"]
+        context.notes.append(
+            f"the reads marked :final? are final; {len(reads)} of {len(marked)} succeeded"
+        )
+        return FinalReads(frozenset(read.index for read in reads), settled=True)
+    has_times = all(op.time_ns >= 0 for op in history)
+    if wait_s and not has_times:
+        raise RequestError(
+            f"--converge-seconds {wait_s:g} needs the time of every event, which the history does "
+            "not have; remove the option"
+        )
+    wait = DEFAULT_WAIT_S if wait_s is None else wait_s
+    remedy = "--converge-seconds sets that time"
+    if has_times and all(invoke.node and invoke.key is None for invoke, _ in operations):
+        context.notes.append(
+            f"each node's last read is final; it must show what was added {wait:g} s earlier, "
+            f"not counting faults; {remedy}"
+        )
+        return None
+    succeeded = [(invoke, end) for invoke, end in operations if end and end.type == "ok"]
+    add_ends = [end for invoke, end in succeeded if invoke.f != "read"]
+    last_add = max((end.index for end in add_ends), default=-1)
+    reads = [
+        invoke for invoke, _ in succeeded if invoke.f == "read" and invoke.index > last_add
+    ]
+    if not has_times:
+        # A client whose last operation has an unknown outcome was replaced before the final reads.
+        last_ends = {invoke.process: end for invoke, end in operations}
+        active = {process for process, end in last_ends.items() if end and end.type == "ok"}
+        final = _last_of_each(read for read in reads if read.process in active)
+        context.notes.append(
+            "the history has no times and no :final? marks, so each client's last read after the "
+            f"last add is taken as final ({len(final)} reads)"
+        )
+        return FinalReads(final, settled=True)
+    quiet_ns = max([context.last_fault_ns, *(end.time_ns for end in add_ends)])
+    final = _last_of_each(
+        read for read in reads if read.time_ns >= quiet_ns + round(wait * 1e9)
+    )
+    condition = f"at least {wait:g} s after the last add and the last fault"
+    if final:
+        context.notes.append(
+            f"{len(final)} reads are final because they began {condition}; {remedy}"
+        )
+        return FinalReads(final, settled=True)
+    context.notes.append(
+        f"no read began {condition}, so an incomplete last read is not an anomaly; {remedy}, and "
+        "--converge-seconds 0 makes each client's last read final"
+    )
+    return FinalReads(_last_of_each(reads), settled=False)
+
+
+def _is_marked(invoke: Op, end: Op | None) -> bool:
+    return invoke.f == "read" and (
+        has_flag("final?", invoke, end) or has_flag("final", invoke, end)
+    )
+
+
+def _last_of_each(reads: Iterable[Op]) -> frozenset[int]:
+    """The last read of each node, or of each process if the node is unknown."""
+    return frozenset({read.node or read.process: read.index for read in reads}.values())

@@ -1,0 +1,185 @@
+"""``long-fork`` for files.
+
+Jepsen records transactions, and the keys that one of them reads are a group:
+
+    {:type :ok, :f :write, :value [[:w 5 1]]}
+    {:type :ok, :f :read, :value [[:r 5 1] [:r 4 nil]]}
+
+A run records the group as the key, a write as the member's number, and a read as [[member, value] ...].
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+import msgspec
+
+from splitbrain.checkers.file_models.base import (
+    Context,
+    FileModel,
+    allows,
+    bad_value,
+    excerpt,
+    is_pair,
+    require_no_argument,
+    require_no_result,
+    rewritten,
+    unless_unobserved,
+)
+from splitbrain.checkers.long_fork import LongForkChecker, written
+from splitbrain.checkers.verdict import Result
+from splitbrain.errors import BadOperation
+from splitbrain.history.history import History, freeze
+from splitbrain.history.op import Op
+
+
+class LongFork(FileModel):
+    """No two reads see two writes in opposite orders.
+
+    Args:
+        group_size: the number of keys in each read; None: inferred.
+        level: the isolation level; those that do not imply ``prefix`` allow long forks.
+    """
+
+    noun = "long-fork"
+    functions = ("read", "write", "txn")
+    has_structured_values = True
+    handles_keys = True
+
+    def __init__(self, group_size: int | None = None, level: str | None = None) -> None:
+        self._group_size = group_size
+        self._allows_forks = allows(level, "prefix")
+
+    def _validate(self, invoke: Op, ok: Op | None) -> None:
+        if _is_transaction(invoke, ok):
+            _validate_transaction(invoke, ok)
+        elif invoke.f == "write" and _is_name(invoke.value):
+            require_no_result(invoke, ok)
+        elif invoke.f == "read":
+            require_no_argument(invoke, ok)
+            if ok is not None and not _are_distinct_pairs(ok.value):
+                raise bad_value(
+                    ok, "[[:r key value] ...] or [[key value] ...] with distinct keys"
+                )
+        else:
+            raise bad_value(invoke, "one write, [[:w key value]], or reads, [[:r key nil] ...]")
+
+    def _check(self, history: History, context: Context) -> Result:
+        operations = [
+            (*_in_run_form(invoke, end), invoke, end) for invoke, end in history.invocations()
+        ]
+        groups = self._groups(
+            [
+                (invoke.key, value, end)
+                for f, value, invoke, end in operations
+                if f == "read" and end
+            ],
+            context,
+        )
+        changed: dict[int, Op] = {}
+        values: dict[Any, Any] = {}
+        for f, value, invoke, end in operations:
+            if f == "write":
+                member, new_value = written(value)
+                name = (freeze(invoke.key), member)
+                if values.setdefault(name, freeze(new_value)) != freeze(new_value):
+                    raise BadOperation(
+                        invoke,
+                        f"field value: key {excerpt(member)} is written with a second value; "
+                        "long-fork needs one value for each key, so use --txn rw-register",
+                    )
+            elif value is not None:
+                name = (freeze(invoke.key), value[0][0])
+            else:
+                name = (freeze(invoke.key), None)
+            key = groups.get(name, name[0])
+            for op in (invoke, end) if end else (invoke,):
+                changed[op.index] = msgspec.structs.replace(op, f=f, key=key, value=value)
+        checker = LongForkChecker(lawful=self._allows_forks)
+        result = checker.check(rewritten(history, changed), {}, context.budget)
+        return unless_unobserved(result, result.stats["reads"], "no read succeeded")
+
+    def _groups(self, reads: Sequence[tuple[Any, Any, Op]], context: Context) -> dict[Any, Any]:
+        """The name of the group of each key that was read."""
+        members_of: dict[Any, frozenset[Any]] = {}
+        groups: dict[Any, Any] = {}
+        for key, pairs, end in reads:
+            if pairs is None:
+                continue
+            members = frozenset(member for member, _ in pairs)
+            if self._group_size is not None and len(members) != self._group_size:
+                raise bad_value(end, f"{self._group_size} keys, as --group-size says")
+            for member in members:
+                if members_of.setdefault((freeze(key), member), members) != members:
+                    raise bad_value(
+                        end, f"the same keys as the earlier reads of key {excerpt(member)}"
+                    )
+        keys_with_groups = {(key, members) for (key, _), members in members_of.items()}
+        is_key_per_group = len({key for key, _ in keys_with_groups}) == len(keys_with_groups)
+        for (key, member), members in members_of.items():
+            first = min(members, key=lambda name: (isinstance(name, str), name))
+            groups[key, member] = (
+                first if key is None else key if is_key_per_group else (key, first)
+            )
+        if self._group_size is None and keys_with_groups:
+            sizes = " or ".join(map(str, sorted({len(keys) for _, keys in keys_with_groups})))
+            context.notes.append(
+                f"inferred groups of {sizes} keys from the reads; --group-size requires a size"
+            )
+        return groups
+
+
+def _is_name(value: Any) -> bool:
+    return type(value) in (int, str)
+
+
+def _are_distinct_pairs(value: Any) -> bool:
+    return (
+        isinstance(value, list)
+        and all(is_pair(pair) and _is_name(pair[0]) for pair in value)
+        and 0 < len(value) == len({pair[0] for pair in value})
+    )
+
+
+def _micros(value: Any, kind: str) -> list[list[Any]] | None:
+    """[key, value] of each micro-operation; None unless all are of that kind and have distinct keys."""
+    if not isinstance(value, list) or not all(
+        isinstance(m, list) and m[:1] == [kind] for m in value
+    ):
+        return None
+    pairs = [micro[1:] for micro in value]
+    return pairs if _are_distinct_pairs(pairs) else None
+
+
+def _is_transaction(invoke: Op, ok: Op | None) -> bool:
+    value = ok.value if invoke.value is None and ok is not None else invoke.value
+    return isinstance(value, list) and any(isinstance(m, list) and len(m) == 3 for m in value)
+
+
+def _validate_transaction(invoke: Op, ok: Op | None) -> None:
+    writes = _micros(invoke.value, "w")
+    if writes is not None and invoke.f != "read":
+        if len(writes) > 1 or writes[0][1] is None:
+            raise bad_value(invoke, "one write of a value other than nil")
+        require_no_result(invoke, ok)
+        return
+    requests = _micros(invoke.value, "r")
+    if invoke.f == "write" or (requests is None and invoke.value is not None):
+        raise bad_value(invoke, "one write, [[:w key value]], or reads of distinct keys")
+    if ok is not None:
+        results = _micros(ok.value, "r")
+        if results is None or (requests and dict(requests).keys() != dict(results).keys()):
+            raise bad_value(ok, "[:r key value] for each key of its invocation")
+
+
+def _in_run_form(invoke: Op, end: Op | None) -> tuple[str, Any]:
+    """The function, and the argument of a write or the result of a read (None if it has none)."""
+    ok = end if end is not None and end.type == "ok" else None
+    if not _is_transaction(invoke, ok):
+        return invoke.f, invoke.value if invoke.f == "write" else ok and ok.value
+    writes = _micros(invoke.value, "w")
+    return ("write", writes[0]) if writes else ("read", ok and _micros(ok.value, "r"))
+
+
+FILE_MODELS = {"long-fork": LongFork}

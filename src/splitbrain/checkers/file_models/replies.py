@@ -1,0 +1,68 @@
+"""``echo`` and ``unique-ids`` for files: models that only compare replies.
+
+Maelstrom records the whole body of an echo's reply:
+
+    {:type :ok, :f :echo, :value {:type "echo_ok", :echo "Please echo 35", :in_reply_to 1}}
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+import msgspec
+
+from splitbrain.checkers.echo import EchoChecker
+from splitbrain.checkers.file_models.base import (
+    Context,
+    FileModel,
+    bad_value,
+    require_no_argument,
+    rewritten,
+)
+from splitbrain.checkers.result_text import acknowledged
+from splitbrain.checkers.unique_ids import UniqueIdsChecker
+from splitbrain.checkers.verdict import Result
+from splitbrain.history.history import History, freeze
+from splitbrain.history.op import Op
+
+
+class Echo(FileModel):
+    """Every reply equals its request."""
+
+    noun = "echo"
+    functions = ("echo",)
+    has_structured_values = True
+    handles_keys = True
+
+    def _validate(self, invoke: Op, ok: Op | None) -> None:
+        if invoke.value is None:
+            raise bad_value(invoke, "the message to echo")
+
+    def _check(self, history: History, context: Context) -> Result:
+        replies = {
+            end.index: msgspec.structs.replace(end, value=end.value["echo"])
+            for invoke, end in acknowledged(history, "echo")
+            if isinstance(end.value, Mapping)
+            and "echo" in end.value
+            and end.value.get("type", "echo_ok") == "echo_ok"
+            and freeze(end.value) != freeze(invoke.value)
+        }
+        return EchoChecker().check(rewritten(history, replies), {}, context.budget)
+
+
+class UniqueIds(FileModel):
+    """No id was returned twice."""
+
+    noun = "unique-ids"
+    functions = ("generate",)
+
+    def _validate(self, invoke: Op, ok: Op | None) -> None:
+        require_no_argument(invoke, ok)
+        if ok is not None and (ok.value is None or isinstance(ok.value, bool)):
+            raise bad_value(ok, "the generated id")
+
+    def _check(self, history: History, context: Context) -> Result:
+        return UniqueIdsChecker().check(history, {}, context.budget)
+
+
+FILE_MODELS = {"echo": Echo, "unique-ids": UniqueIds}

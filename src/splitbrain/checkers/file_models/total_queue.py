@@ -1,0 +1,227 @@
+"""``total-queue`` for files: every acknowledged element comes out, and nothing else does.
+
+    {:type :invoke, :f :enqueue, :value 3}
+    {:type :ok, :f :dequeue, :value 3}         {:type :fail, :f :dequeue, :error :empty}
+    {:type :ok, :f :drain, :value [4 5]}
+
+The run's checker needs distinct elements, so each enqueue of a repeated element gets a number, and each
+dequeue is matched with one of them.  An element is only lost if the queue was emptied after its
+enqueue: by a drain, or by a last dequeue that found nothing.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Sequence
+from heapq import heappop, heappush
+from typing import Any, Final
+
+import msgspec
+
+from splitbrain.checkers.file_models.base import (
+    Context,
+    FileModel,
+    bad_value,
+    excerpt,
+    is_integer,
+    require_no_argument,
+    require_no_result,
+    rewritten,
+    unless_unobserved,
+)
+from splitbrain.checkers.queue import TAKEN, checker_of_promise
+from splitbrain.checkers.queue_order import NEVER
+from splitbrain.checkers.result_text import show, unknown
+from splitbrain.checkers.verdict import VALID, Result
+from splitbrain.errors import BadOperation
+from splitbrain.history.history import History, freeze
+from splitbrain.history.op import Op
+
+_EMPTY: Final = ("empty", "exhausted")
+"""What Jepsen's clients record, as an error or a value, when a queue has no element."""
+
+_Operation = tuple[Op, Op | None]
+
+
+class _Copy(msgspec.Struct, frozen=True):
+    """The second or a later enqueue of an element."""
+
+    element: Any
+    number: int
+
+    def __str__(self) -> str:
+        return f"{show(self.element)} (copy {self.number})"
+
+
+class TotalQueue(FileModel):
+    """Every acknowledged element is dequeued, and nothing else is; Jepsen's total-queue.
+
+    Args:
+        promise: ``at-least-once`` (the default, as in Jepsen), ``exactly-once`` or ``fifo``.
+    """
+
+    noun = "a queue"
+    functions = ("enqueue", "dequeue", "drain")
+    handles_keys = True
+
+    def __init__(self, promise: str | None = None) -> None:
+        self._promise = promise
+        self._checker = checker_of_promise(promise or "at-least-once")
+
+    def _validate(self, invoke: Op, ok: Op | None) -> None:
+        if ok is not None and not is_integer((ok.ext or {}).get("commit_ts", 0)):
+            raise bad_value(ok, "an integer", "commit_ts")
+        if invoke.f == "enqueue":
+            if invoke.value is None:
+                raise bad_value(invoke, "an element")
+            require_no_result(invoke, ok)
+            return
+        require_no_argument(invoke, ok)
+        is_drain = ok is not None and ok.f == "drain" and not isinstance(ok.value, list)
+        if ok is not None and is_drain and ok.value not in (None, *_EMPTY):
+            raise bad_value(ok, "a list of elements")
+
+    def _check(self, history: History, context: Context) -> Result:
+        changed: dict[int, Op] = {}
+        for part in history.by_key().values():
+            operations = list(part.invocations())
+            changed |= _with_distinct_elements(operations, in_order=self._promise == "fifo")
+            changed |= _last_empty_dequeues(operations, context)
+        history = rewritten(history, changed)
+        result = self._checker.check(history, {}, context.budget)
+        stats = result.stats
+        if self._promise is None:
+            context.notes.append(
+                "elements may be dequeued more than once and in any order; --promise changes that"
+            )
+        if result.verdict == VALID and stats["missing"]:
+            undrained = sum(map(_count_undrained, history.by_key().values()))
+            if undrained:
+                text = (
+                    f"{undrained} of {stats['enqueued']} acknowledged elements were never dequeued, "
+                    "but may still be in the queue because no drain completed after their enqueue"
+                )
+                return unknown("unobserved", text, stats=stats, kernel=result.kernel)
+            context.notes.append(
+                f"{stats['missing']} acknowledged elements were never returned, but dequeues or "
+                "drains of unknown outcome may have removed them"
+            )
+        observed = stats["dequeued"] + stats["drained"]
+        return unless_unobserved(result, observed, "no element was dequeued")
+
+
+def _received(end: Op | None) -> list[Any]:
+    """The elements that a dequeue or drain returned; an interrupted drain may list some."""
+    if end is None or end.f == "enqueue" or end.type == "fail":
+        return []
+    if end.f == "drain":
+        return end.value if isinstance(end.value, list) else []
+    return [end.value] if end.type == "ok" and end.value is not None else []
+
+
+def _possibly_received(end: Op) -> list[Any]:
+    elements = (end.ext or {}).get(TAKEN, [])
+    if not isinstance(elements, list):
+        raise bad_value(end, "a list of elements", TAKEN)
+    return elements
+
+
+def _with_distinct_elements(
+    operations: Sequence[_Operation], *, in_order: bool
+) -> dict[int, Op]:
+    """The events of one queue with hashable, distinct elements; empty dequeues become failures."""
+    changed: dict[int, Op] = {}
+    copies = Counter[Any]()
+    waiting: dict[Any, list[tuple[int, int, Any]]] = defaultdict(list)
+    latest: dict[Any, Any] = {}
+
+    def take(value: Any) -> Any:
+        """The copy that was acknowledged first; if none is waiting, the last one again."""
+        element = freeze(value)
+        if waiting[element]:
+            latest[element] = heappop(waiting[element])[-1]
+        return latest.get(element, element)
+
+    events = [
+        (invoke if invoke.f == "enqueue" else end, end) for invoke, end in operations if end
+    ] + [(invoke, end) for invoke, end in operations if end is None and invoke.f == "enqueue"]
+    for op, end in sorted(events, key=lambda event: event[0].index):
+        if op.f == "enqueue":
+            name = element = freeze(op.value)
+            if end is None or end.type != "fail":
+                copies[element] += 1
+                if copies[element] > 1:
+                    name = _repeated(op, element, copies[element], in_order=in_order)
+                acknowledged_at = end.index if end is not None and end.type == "ok" else NEVER
+                heappush(waiting[element], (acknowledged_at, op.index, name))
+            changed[op.index] = msgspec.structs.replace(op, value=name)
+            continue
+        elements = [take(value) for value in _received(op)]
+        if op.type == "info" and TAKEN in (op.ext or {}):
+            taken = [take(value) for value in _possibly_received(op)]
+            changed[op.index] = msgspec.structs.replace(op, value=elements, ext={TAKEN: taken})
+        elif op.f == "drain":
+            changed[op.index] = msgspec.structs.replace(op, value=elements)
+        elif elements:
+            changed[op.index] = msgspec.structs.replace(op, value=elements[0])
+        elif op.type == "ok":
+            changed[op.index] = msgspec.structs.replace(op, type="fail")
+    return changed
+
+
+def _repeated(invoke: Op, element: Any, number: int, *, in_order: bool) -> _Copy:
+    if in_order:
+        raise BadOperation(
+            invoke,
+            f"field value: {excerpt(invoke.value)} is enqueued twice, and --promise fifo needs "
+            "distinct elements; use --model fifo-queue",
+        )
+    return _Copy(element, number)
+
+
+def _last_empty_dequeues(operations: Sequence[_Operation], context: Context) -> dict[int, Op]:
+    """For a queue without drains: the dequeues that found it empty at the end, as drains."""
+    if any(invoke.f == "drain" for invoke, _ in operations):
+        return {}
+    last_take = max((end.index for _, end in operations if end and _received(end)), default=-1)
+    changed = {}
+    for invoke, end in operations:
+        if invoke.f == "dequeue" and end and invoke.index > last_take and _found_nothing(end):
+            changed[invoke.index] = msgspec.structs.replace(invoke, f="drain")
+            changed[end.index] = msgspec.structs.replace(end, f="drain", type="ok", value=[])
+    if changed:
+        context.notes.append(
+            "there is no drain, so a last dequeue that found nothing counts as one"
+        )
+    return changed
+
+
+def _found_nothing(end: Op) -> bool:
+    if end.type == "ok":
+        return end.value is None
+    code = (end.error or "").partition(":")[0]
+    return end.type == "fail" and (code in _EMPTY or end.value in _EMPTY)
+
+
+def _count_undrained(queue: History) -> int:
+    """How many elements are missing that were acknowledged after the last completed drain began."""
+    ends = [(invoke, end) for invoke, end in queue.invocations() if end is not None]
+    succeeded = [(invoke, end) for invoke, end in ends if end.type == "ok"]
+    last_drain = max(
+        (invoke.index for invoke, _ in succeeded if invoke.f == "drain"), default=-1
+    )
+    received = {element for _, end in ends for element in _received(end)}
+    received.update(
+        *(
+            _possibly_received(end)
+            for _, end in ends
+            if end.type == "info" and end.f != "enqueue"
+        )
+    )
+    return sum(
+        invoke.f == "enqueue" and end.index > last_drain and invoke.value not in received
+        for invoke, end in succeeded
+    )
+
+
+FILE_MODELS = {"total-queue": TotalQueue}

@@ -1,0 +1,149 @@
+"""Finds the history in a store directory of Jepsen or Maelstrom, and the settings of its test.
+
+    store/latest -> NAME/TIME        store/NAME/TIME/history.edn, history.txt, jepsen.log, test.jepsen
+
+``test.jepsen`` is binary.  The settings are read from the test map at the start of ``jepsen.log``.
+That map contains Java objects and is not EDN, so only the lines of a few top-level keys are parsed.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any, Final
+
+import msgspec
+
+from splitbrain.errors import RequestError
+from splitbrain.history.edn import parse_all
+from splitbrain.history.edn_data import EdnError
+
+_LOG: Final = "jepsen.log"
+_BINARY_FILES: Final = ("test.jepsen", "test.fressian")
+_HISTORIES: Final = tuple(
+    name + suffix for name in ("history.edn", "history.txt") for suffix in ("", ".gz")
+)
+_LOG_HEAD_BYTES: Final = 1 << 20
+_TEST_MAP: Final = re.compile(r"Running test:\s*\n(\{.*(?:\n[ \t].*)*)")
+_LOGGED_OPERATION: Final = re.compile(r"\s:invoke\s+:")
+_SETTING: Final = re.compile(
+    r"^[{ ]:(workload|accounts|total-amount|negative-balances\?|consistency-models)\s+"
+    r"([\[(][^\[\]()]*[\])]|\#\{[^{}]*\}|[^\s,}]+)",
+    re.MULTILINE,
+)
+_SAME_NAMES: Final = """
+    bank broadcast echo g-counter g-set kafka long-fork pn-counter set-full total-queue unique-ids
+    list-append rw-register cas-register
+"""
+_MODELS: Final[Mapping[str, str]] = {
+    **{name: name for name in _SAME_NAMES.split()},
+    "lin-kv": "cas-register",
+    "txn-list-append": "list-append",
+    "txn-rw-register": "rw-register",
+    "append": "list-append",
+    "wr": "rw-register",
+}
+"""The model for each name of a workload.  Tests use ``set`` or ``queue`` for several models."""
+_BANK_OPTIONS: Final = {
+    "accounts": "accounts",
+    "total-amount": "total",
+    "negative-balances?": "negative_balances",
+}
+
+
+class StoredTest(msgspec.Struct, frozen=True, kw_only=True):
+    """A test in a store directory.
+
+    Attributes:
+        history: the file with its operations.
+        model: the model of its workload; None if the directory does not state it.
+        model_source: what states the model, for a note.
+        settings: top-level entries of its test map.
+    """
+
+    history: Path
+    model: str | None
+    model_source: str
+    settings: Mapping[str, Any]
+
+    def options(self, model: str) -> dict[str, Any]:
+        """The options of a model that the test map states; ``level`` is a list of levels."""
+        if model == "bank":
+            names = _BANK_OPTIONS
+        elif model in ("list-append", "rw-register"):
+            names = {"consistency-models": "level"}
+        else:
+            return {}
+        return {
+            option: self.settings[name]
+            for name, option in names.items()
+            if self.settings.get(name) is not None
+        }
+
+
+def latest_test(directory: Path) -> Path:
+    """The target of the link ``latest`` if the directory has one, else the directory itself."""
+    link = directory / "latest"
+    return link if link.is_dir() else directory
+
+
+def find_test(directory: Path) -> StoredTest:
+    """The test whose files are in a directory.
+
+    Raises:
+        RequestError: the directory contains no history in a text format.
+    """
+    log = _log_head(directory / _LOG)
+    history = next(
+        (directory / name for name in _HISTORIES if (directory / name).is_file()), None
+    )
+    if history is None and _LOGGED_OPERATION.search(log):
+        history = directory / _LOG
+    if history is None:
+        raise _no_history(directory)
+    settings = _settings(log)
+    workload, source = settings.get("workload"), f"the workload in {_LOG}"
+    if not isinstance(workload, str):
+        workload, source = directory.resolve().parent.name, "the name of the test's directory"
+    return StoredTest(
+        history=history, model=_MODELS.get(workload), model_source=source, settings=settings
+    )
+
+
+def _no_history(directory: Path) -> RequestError:
+    for name in _BINARY_FILES:
+        if (directory / name).is_file():
+            return RequestError(
+                f"{directory}: the history is only in {name}, Jepsen's binary format, which "
+                "splitbrain cannot read; write history.edn in the test's REPL with "
+                "(jepsen.store/write-history! (jepsen.store/test PATH))"
+            )
+    if (directory / "latest").is_symlink():
+        return RequestError(
+            f"{directory}: its link latest points to {(directory / 'latest').readlink()}, which "
+            "does not exist; give the directory of one test"
+        )
+    return RequestError(
+        f"{directory}: not a run directory (it has no spec.json), and not the directory of a Jepsen "
+        "or Maelstrom test (it has no history.edn or history.txt)"
+    )
+
+
+def _log_head(path: Path) -> str:
+    try:
+        with path.open("rb") as file:
+            return file.read(_LOG_HEAD_BYTES).decode(errors="replace").replace("\r\n", "\n")
+    except OSError:
+        return ""
+
+
+def _settings(log: str) -> dict[str, Any]:
+    test_map = _TEST_MAP.search(log)
+    settings = {}
+    for name, text in _SETTING.findall(test_map[1] if test_map else ""):
+        try:
+            (settings[name],) = parse_all(text)
+        except (EdnError, ValueError):
+            continue  # a printed Java object; the option is then inferred, with a note
+    return settings
