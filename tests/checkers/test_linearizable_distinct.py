@@ -1,5 +1,7 @@
 """Queues, stacks, sets and locks of distinct elements, against the engine that tries every order."""
 
+from collections import Counter
+
 import msgspec
 import pytest
 
@@ -144,6 +146,20 @@ SENTENCES = {
         "dequeue by process 3 at 0.700 s found nothing, although 4 was there at each moment; 1 "
         "dequeue of unknown outcome had begun, but other elements are missing, too"
     ),
+    ("fifo-queue", "enqueue 3, enqueue 7, drain [7 3]"): (
+        "3 was enqueued before 7, but the drain by process 2 at 0.500 s returned 7 first"
+    ),
+    ("unordered-queue", "enqueue 3, enqueue 7, drain [7]"): (
+        "drain by process 2 at 0.500 s found nothing, although 3 was there at each moment"
+    ),
+    ("fifo-queue", "enqueue? 3, enqueue 3, dequeue 3, dequeue 3, dequeue 3"): (
+        "3 was taken out 3 times, last by process 4 at 0.900 s, but by then it had been put in at "
+        "most 2 times"
+    ),
+    ("fifo-queue", "enqueue 7, enqueue? 3, enqueue 3, dequeue 3, dequeue 7"): (
+        "7 was enqueued before 3, but 3 was dequeued by process 3 at 0.700 s, and 7 only by process "
+        "4 at 0.900 s; 3 was put in more than once, but no other choice among the copies fits either"
+    ),
     ("stack", "push 3, push 7, pop 3, pop 7"): (
         "3 was popped by process 2 at 0.500 s, although 7 had been pushed on top of it and was "
         "still there"
@@ -180,12 +196,55 @@ def test_a_sentence_says_what_contradicts(model, script):
     assert anomaly.picture["why"]
 
 
-def test_what_is_not_distinct_is_searched():
-    history = scripted("enqueue 3, enqueue 3, dequeue 3, dequeue 3")
+def test_an_element_with_very_many_copies_is_searched():
+    history = scripted("enqueue 3, dequeue 3, " * 30)
     result = LinearizableChecker("fifo-queue").check(history, {}, Budget(10))
     assert (result.verdict, result.kernel) == (VALID, "wgl")
-    with pytest.raises(RequestError, match="each element put in once; use --engine auto"):
+    with pytest.raises(RequestError, match=r"few repeated elements.*use --engine auto"):
         LinearizableChecker("fifo-queue", engine="distinct").check(history, {}, Budget(10))
+
+
+def with_retries(stream, name, retries):
+    """A history of 1,000 operations in which some puts repeat an element, mostly a recent one."""
+    model = OBJECTS[name]()
+    put, take = model.functions
+    retry_numbers = {stream.randrange(10, 1_000) for _ in range(retries)}
+    elements = []
+
+    def next_operation(number, client):
+        if number in retry_numbers and elements:
+            return put, stream.choice(elements[-stream.choice([1, 3, 1_000]) :])
+        if stream.random() < 0.47:
+            return take, None
+        elements.append(number)
+        return put, number
+
+    crash = 0 if name == "stack" else stream.choice([0, 0.05])
+    shape = Shape(calls=1_000, processes=stream.choice([5, 20]), crash=crash)
+    return model, synthetic_object(stream, model, next_operation, shape)
+
+
+@pytest.mark.parametrize("name", ["fifo-queue", "unordered-queue", "stack"])
+def test_retried_elements_cost_a_few_runs_of_the_fast_engine(name):
+    """Twenty retries have a million matchings; 300,000 steps are 300 runs."""
+    verdicts = []
+    for seed in range(6):
+        stream = Random(seed).stream(name)
+        model, history = with_retries(stream, name, 20)
+        calls = calls_of(history, model)
+        outcome = decide(calls, model, "distinct", UNLIMITED, 300_000)
+        assert outcome.verdict == VALID, seed
+        assert is_linearization(calls, outcome.order, model)
+        copies = Counter(call.action[1] for call in calls if call.action[1] is not None)
+        takes = [call for call in calls if call.action[2] not in (None, ANY)]
+        one = stream.choice([call for call in takes if copies[call.action[2]] > 1])
+        other = stream.choice(takes)
+        swapped = list(calls)
+        swapped[one.number] = msgspec.structs.replace(one, action=other.action)
+        swapped[other.number] = msgspec.structs.replace(other, action=one.action)
+        verdicts.append(decide(swapped, model, "distinct", UNLIMITED, 300_000).verdict)
+    assert INVALID in verdicts
+    assert UNKNOWN not in verdicts
 
 
 class BoundedQueue(OBJECTS["fifo-queue"]):

@@ -84,7 +84,7 @@ def test_a_model_that_loops_ends_at_the_budget(loop, invoke, tmp_path):
 @pytest.mark.parametrize(
     ("model", "events", "line", "problem"),
     [
-        ("fifo-queue", TAKE, 1, "has no function 'take'; it knows dequeue, enqueue"),
+        ("fifo-queue", TAKE, 1, "has no function 'take'; it knows dequeue, drain, enqueue"),
         ("stack", [("invoke", "push", None)], 1, "push without a value"),
         (
             "sequential-set",

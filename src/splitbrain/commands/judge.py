@@ -18,6 +18,7 @@ import msgspec
 from splitbrain.catalog import Catalog, Parts
 from splitbrain.checkers.budget import Budget, BudgetExhausted
 from splitbrain.checkers.compose import compose
+from splitbrain.checkers.durability.checker import DURABILITY
 from splitbrain.checkers.earned import Earned, Expectation
 from splitbrain.checkers.function_filter import Except
 from splitbrain.checkers.invariants import NODE_INVARIANTS, InvariantChecker, breaks_invariants
@@ -29,8 +30,9 @@ from splitbrain.checkers.undecodable import UNDECODABLE, UndecodableChecker, und
 from splitbrain.checkers.unhandled import UnhandledChecker
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Checker, Result, Verdict
 from splitbrain.commands.limits import enforced
-from splitbrain.errors import RequestError, UnknownName
+from splitbrain.errors import BadOperation, RequestError, UnknownName
 from splitbrain.history.history import History
+from splitbrain.history.independent import may_be_tuples
 from splitbrain.history.op import NEMESIS
 from splitbrain.nemesis import described, schedulable
 from splitbrain.nemesis.rotation import OVERLAPPING, required_faults
@@ -42,6 +44,7 @@ _GRACE_S = 1.0
 """Checkers that check the budget themselves have this long to return what they have found."""
 _LAST_EVENTS = 100
 """The comparison of replicas is among this many events at the end of a run."""
+_INDEPENDENT_HINT = "every request is a pair: if that is [key value], give --independent"
 
 
 def worst_exit(codes: list[int]) -> int:
@@ -117,8 +120,9 @@ def judge_run(
         checkers[NODE_INVARIANTS] = InvariantChecker()
     if misses_table(history):
         checkers.setdefault(LOST_TABLE, LostTableChecker())
-    if REPLICAS in checkers:  # last: that a run tested nothing is reported first
-        checkers[REPLICAS] = checkers.pop(REPLICAS)
+    for name in (REPLICAS, DURABILITY):  # last: that a run tested nothing is reported first
+        if name in checkers:
+            checkers[name] = checkers.pop(name)
     if budget is None:
         budget = Budget(float(parts.spec.options.get("check-seconds", 60)))
     result = _check_within(budget, compose(checkers), history, checker_options)
@@ -146,12 +150,15 @@ def judge_run(
 
 
 def _with_findings(result: Result, history: History, *, external: bool) -> Result:
-    """If only ``earned`` withholds the verdict, the summary says that no checker found an anomaly.
+    """If only ``earned`` or durability withholds the verdict, say that no anomaly was found.
 
     ``external``: the servers ran before the test, so their faults are caused by the user.
     """
     earned = result.checkers["earned"]
-    if any(part.verdict != VALID for part in result.checkers.values() if part is not earned):
+    others = (
+        part for name, part in result.checkers.items() if name not in ("earned", DURABILITY)
+    )
+    if any(part.verdict != VALID for part in others):
         return result
     summary = (
         f"{result.summary}; no anomaly in {sum(1 for _ in history.invocations())} operations"
@@ -188,26 +195,42 @@ def judge_history(
         checker = Except(checker, REPLICAS)
     if any(op.ext is not None and undecodable(op) for op in history):
         checker = compose({model: checker, UNDECODABLE: UndecodableChecker()})
-    return _unless_vacuous(_check_within(budget, checker, history, {}), history)
+    try:
+        result = _check_within(budget, checker, history, {"file": True})
+    except BadOperation as error:
+        if not may_be_tuples(history):
+            raise
+        raise BadOperation(error.op, f"{error.problem}; {_INDEPENDENT_HINT}") from error
+    if (result.verdict == INVALID or result.reason == "budget") and may_be_tuples(history):
+        return _with_hint(result, _INDEPENDENT_HINT)
+    return _unless_vacuous(result, history)
+
+
+def _with_hint(result: Result, hint: str) -> Result:
+    """The result with a hint after its summary, and after the anomaly that the verdict shows."""
+    first = [
+        msgspec.structs.replace(anomaly, explanation=f"{anomaly.explanation}; {hint}")
+        for anomaly in result.anomalies[:1]
+    ]
+    return msgspec.structs.replace(
+        result, summary=f"{result.summary}; {hint}", anomalies=(*first, *result.anomalies[1:])
+    )
 
 
 def make_checker(catalog: Catalog, model: str, model_options: Mapping[str, Any]) -> Checker:
     """The checker that judges history files by a model.
 
-    ``model_options`` come from the file's format and from the user.
+    ``model_options`` are the user's, and the ``applicable_options`` of the file's format.
 
     Raises:
         UnknownName: no model of that name.
         RequestError: an option that means nothing to this model.
     """
     parameters = _parameters(catalog, model)
-    if "nil_reads" not in parameters:
-        model_options = {
-            name: value for name, value in model_options.items() if name != "nil_reads"
-        }
     for option in model_options:
         if option not in parameters:
-            raise RequestError(f"--{option} means nothing to --model {model}; leave it out")
+            flag = option.replace("_", "-")
+            raise RequestError(f"--{flag} means nothing to --model {model}; leave it out")
     checker: Checker = catalog.models[model](**model_options)
     return checker
 
@@ -232,7 +255,7 @@ def _parameters(catalog: Catalog, model: str) -> Mapping[str, inspect.Parameter]
 
 def _unless_vacuous(result: Result, history: History) -> Result:
     """Unknown instead of valid where nothing could have been wrong."""
-    if result.verdict != VALID:
+    if result.verdict != VALID and result.reason != "vacuous":
         return result
     types = {op.type for op in history if op.process != NEMESIS and op.f != REPLICAS}
     if not types:

@@ -5,8 +5,8 @@
     {"process":0,"type":"invoke","f":"txn","value":[["append","x",1]]}
     {"process":0,"type":"ok","f":"txn","value":[["append","x",2]]}
 
-The result of a single write may mean anything, such as a revision, so it only causes a note.  An ok
-cas with the result ``false`` failed: it saw another value than its old one.
+The responses of single operations are checked by their model.  An ok cas of a register with the result
+``false`` failed: it saw another value than its old one.
 
 **A key or value both as a number and as text**, 1 and "1": equal in some databases, different in
 others.
@@ -14,7 +14,7 @@ others.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from operator import attrgetter
 from typing import Any, Final
 
@@ -23,9 +23,8 @@ import msgspec
 from splitbrain.history.history import History
 from splitbrain.history.op import NEMESIS, Op
 
-__all__ = ["Contradiction", "find_contradictions", "with_refused_cas"]
+__all__ = ["Contradiction", "find_contradictions", "with_refused_cas", "with_replaced"]
 
-_WRITES: Final = frozenset({"write", "put", "append", "cas"})
 _MICRO_WRITES: Final = frozenset({"append", "w"})
 _TYPE_NAMES: Final = {int: "a number", str: "text"}
 
@@ -40,7 +39,7 @@ class Contradiction(ValueError):
 
 
 def find_contradictions(history: History, *, transactions: bool) -> tuple[str, ...]:
-    """Notes for the reader of the verdict.
+    """Reject a history that contradicts itself; returns notes, of which there are currently none.
 
     Args:
         history: of the operations of clients.
@@ -50,31 +49,13 @@ def find_contradictions(history: History, *, transactions: bool) -> tuple[str, .
         Contradiction: a verdict would be meaningless.
     """
     _refuse_mixed_types(history, transactions=transactions)
-    altered_writes: list[tuple[Op, Op]] = []
-    for invoke, completion in history.invocations():
-        value = invoke.value
-        if value is None or completion is None or completion.type != "ok":
+    for invoke, completion in history.invocations() if transactions else ():
+        if completion is None or completion.type != "ok" or completion.value == invoke.value:
             continue
-        result = completion.value
-        if result is None or result == value:
-            continue
-        if transactions:
-            problem = _mismatch(value, result)
-            if problem is not None:
-                raise Contradiction(completion, problem)
-        elif invoke.f in _WRITES and type(result) is type(value):
-            altered_writes.append((invoke, completion))
-    if not altered_writes:
-        return ()
-    invoke, completion = altered_writes[0]
-    note = (
-        f"event {completion.index}: {invoke.f} {_excerpt(invoke.value)} returned "
-        f"{_excerpt(completion.value)}; the value of the invocation counts"
-    )
-    return (
-        note
-        + (f", as in {len(altered_writes) - 1} more cases" if len(altered_writes) > 1 else ""),
-    )
+        problem = _mismatch(invoke.value, completion.value)
+        if problem is not None:
+            raise Contradiction(completion, problem)
+    return ()
 
 
 def with_refused_cas(history: History) -> History:
@@ -86,7 +67,18 @@ def with_refused_cas(history: History) -> History:
         for op in history
         if op.value is False and op.f == "cas" and op.type == "ok"
     }
-    return history.with_ops(refused) if refused else history
+    return with_replaced(history, refused)
+
+
+def with_replaced(history: History, changed: Mapping[int, Op]) -> History:
+    """A history, or a view of one, with some events replaced, by index."""
+    if not changed:
+        return history
+    whole = history.whole.with_ops(changed)
+    if len(history) == len(whole):
+        return whole
+    indexes = {op.index for op in history}
+    return whole.filter(lambda op: op.index in indexes)
 
 
 # --- transactions ---------------------------------------------------------------------------------

@@ -75,6 +75,17 @@ class EdnMap(msgspec.Struct, frozen=True):
     pairs: tuple[tuple[Any, Any], ...]
 
 
+class KeyedMap(dict[str, Any]):
+    """The plain value of a map in which some keys are not text, such as ``{0 10}``.
+
+    Attributes:
+        original_keys: the plain value of each key, in the order of the entries.
+    """
+
+    __slots__ = ("original_keys",)
+    original_keys: list[Any]
+
+
 class Tagged(msgspec.Struct, frozen=True):
     """``#tag value``."""
 
@@ -503,10 +514,18 @@ def _set_order(value: Any) -> tuple[bool, float, str]:
 
 def _plain_map(value: EdnMap) -> dict[str, Any]:
     """JSON has only string keys: names stay, other keys and duplicates become their EDN text."""
+    keys = [plain(key) for key, _ in value.pairs]
+    other_texts = {
+        edn_text(key)
+        for (key, _), name in zip(value.pairs, keys, strict=True)
+        if not isinstance(name, str)
+    }
     fields: dict[str, Any] = {}
-    for key, item in value.pairs:
-        name = plain(key)
-        if not isinstance(name, str) or name in fields:
-            name = edn_text(key)
-        fields[name] = plain(item)
-    return fields
+    for (key, item), name in zip(value.pairs, keys, strict=True):
+        is_free = isinstance(name, str) and name not in fields and name not in other_texts
+        fields[name if is_free else edn_text(key)] = plain(item)
+    if not other_texts or len(fields) != len(keys):
+        return fields
+    keyed = KeyedMap(fields)
+    keyed.original_keys = keys
+    return keyed

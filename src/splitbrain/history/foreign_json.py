@@ -39,6 +39,8 @@ _BLANK: Final = re.compile(r"(?:[\s,\ufeff]+|(?:#|//|;|```)[^\n]*)*")
 _LEADING_BLANK: Final = re.compile(rb"(?:\s+|(?:#|//|;|```)[^\n]*)*")
 _HISTORY_FIELDS: Final = ("history", "operations", "ops", "events")
 _TYPES: Final = ("invoke", "ok", "fail", "info")
+_OWN_FIELDS: Final = frozenset({*Op.__struct_fields__, "time"})
+"""Other fields of an operation go into its ``ext``, as in EDN."""
 
 
 def gather_foreign(data: bytes, path: str | os.PathLike[str]) -> FileEvents:
@@ -181,6 +183,9 @@ def _op(value: Any, names: ProcessNames) -> Op:
     ext = value.get("ext")
     if ext is not None and not isinstance(ext, dict):
         raise ValueError(f"field ext: it is an object, not {ext!r}")
+    extra = {key: item for key, item in value.items() if key not in _OWN_FIELDS}
+    if extra:
+        ext = {**extra, **(ext or {})}
     return Op(
         index=_integer_field(value, "index"),
         time_ns=_integer_field(

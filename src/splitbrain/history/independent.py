@@ -3,6 +3,7 @@
 ``jepsen.independent`` runs a test of one register on many keys, and joins each value with its key.
 In a file that is a vector of two elements, which may also be the value of a register.  The invocations
 of reads tell which it is: a read of key 3 is invoked with ``[3 nil]``, a read of a register with nil.
+So do other operations without an argument, such as a dequeue or an acquire.
 
     {:f :read, :type :invoke, :value [3 nil]}    {:f :cas, :type :invoke, :value [3 [1 2]]}
 
@@ -12,7 +13,7 @@ mixes both forms is refused.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from operator import attrgetter
 from typing import Any, Final
 
@@ -25,6 +26,11 @@ from splitbrain.history.op import NEMESIS, Op
 _READS: Final = frozenset({"read", "get"})
 _KEYED_FUNCTIONS: Final = _READS | {"write", "put", "cas", "append", "delete", "add", "txn"}
 """Functions whose values must all be tuples, or none."""
+_WITHOUT_ARGUMENT: Final = _READS | {"dequeue", "pop", "drain", "acquire", "release"}
+_KEYED_REQUESTS: Final = (
+    _KEYED_FUNCTIONS | _WITHOUT_ARGUMENT | {"enqueue", "push", "remove", "contains"}
+)
+"""Functions whose invocations must all be tuples, or none; a response need not repeat the key."""
 
 
 def split_tuples(source: FileEvents, *, recognised: bool = False) -> FileEvents:
@@ -47,7 +53,7 @@ def split_tuples(source: FileEvents, *, recognised: bool = False) -> FileEvents:
         if split is not None:
             ops.append(split if keeps_text else msgspec.structs.replace(split, ext=op.ext))
         elif (
-            op.f not in _KEYED_FUNCTIONS
+            op.f not in (_KEYED_REQUESTS if op.type == "invoke" else _KEYED_FUNCTIONS)
             or op.type in ("fail", "info")
             or (op.type == "ok" and op.value is None)
         ):
@@ -56,10 +62,12 @@ def split_tuples(source: FileEvents, *, recognised: bool = False) -> FileEvents:
             remedy = (
                 "though reads are invoked with a key: write the key with each value"
                 if recognised
-                else "as --independent requires; --no-independent leaves all values unchanged"
+                else "as --independent requires"
             )
             raise source.malformed(
-                position, f"the value of this {op.f} is not [key value], {remedy}"
+                position,
+                f"the value of this {op.f} is not [key value], {remedy}; --no-independent leaves all "
+                "values unchanged",
             )
     return msgspec.structs.replace(source, ops=ops)
 
@@ -101,6 +109,19 @@ def recognise_tuples(source: FileEvents) -> bool:
     )
 
 
+def may_be_tuples(ops: Iterable[Op]) -> bool:
+    """Whether every invocation could be ``[key value]``, so that ``--independent`` would apply."""
+    invocations = (op for op in ops if op.type == "invoke" and op.process != NEMESIS)
+    verdicts = (
+        op.key is None
+        and type(op.value) is list
+        and len(op.value) == 2
+        and _is_tuple(op.f, op.value) is not False
+        for op in invocations
+    )
+    return next(verdicts, False) and all(verdicts)
+
+
 def _is_keyless_invocation(op: Op) -> bool:
     """Whether a client invokes an operation without a key of its own."""
     return op.type == "invoke" and op.process != NEMESIS and op.key is None
@@ -120,12 +141,12 @@ def _repeats_keys(ops: Sequence[Op]) -> bool:
 
 def _is_tuple(f: str, value: Any) -> bool | None:
     """Whether the value of an invocation is ``[key value]``; None if it could be either."""
-    if f not in _KEYED_FUNCTIONS:
+    if f not in _KEYED_REQUESTS:
         return None
     if type(value) is not list or not 2 <= len(value) <= 3 or value[0] is None:
         return False
     key, inner = value[0], value[1]
-    if f in _READS:
+    if f in _WITHOUT_ARGUMENT:
         return True if len(value) == 2 and inner is None else None
     if f == "cas":
         is_flat = len(value) == 3

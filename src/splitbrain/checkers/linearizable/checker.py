@@ -4,7 +4,7 @@ A history is linearizable if and only if the part of each object is (locality, H
 and each key is an object.  For each key ``auto`` takes the first engine that applies:
 
 1. ``zones`` for a register, if each value that is read was written once: O(n log n);
-2. ``distinct`` for a queue, stack, set or lock, if no element was put in twice: O(n log n);
+2. ``distinct`` for a queue, stack, set or lock, if few elements were put in twice;
 3. ``jit`` for the register family;
 4. ``wgl`` for any other model.
 
@@ -24,8 +24,8 @@ from __future__ import annotations
 import inspect
 import math
 from collections import Counter
-from collections.abc import Callable, Mapping
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Any, Final
 
@@ -37,12 +37,15 @@ from splitbrain.checkers.linearizable.explain import explain, unexplained
 from splitbrain.checkers.linearizable.jit import check_jit, jit_applies
 from splitbrain.checkers.linearizable.longest_order import LinearizableResult
 from splitbrain.checkers.linearizable.model import MODELS, Model, make_model
-from splitbrain.checkers.linearizable.model_contract import with_contract
+from splitbrain.checkers.linearizable.model_contract import run_with_values, with_contract
 from splitbrain.checkers.linearizable.objects import OBJECTS
+from splitbrain.checkers.linearizable.observations import observes_state
 from splitbrain.checkers.linearizable.prepare import Calls, Outcome, calls_of
 from splitbrain.checkers.linearizable.reference import check_reference
+from splitbrain.checkers.linearizable.responses import require_same_keys
 from splitbrain.checkers.linearizable.version_order import (
-    check_versions,
+    ascends,
+    check_growth,
     has_version,
     version_anomaly,
     versions_of,
@@ -52,7 +55,7 @@ from splitbrain.checkers.linearizable.wgl import check_wgl
 from splitbrain.checkers.linearizable.zones import check_zones, zones_apply
 from splitbrain.checkers.result_text import show, total_stats
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Anomaly
-from splitbrain.errors import RequestError, UnknownName
+from splitbrain.errors import BadOperation, RequestError, UnknownName
 from splitbrain.history.contradictions import with_refused_cas
 from splitbrain.history.history import History
 
@@ -91,7 +94,9 @@ class LinearizableChecker:
         order: the field of completions by which the server tells the order, such as ``revision``; by
             default the model's ``ordered_by``, if it has one.
 
-    The options of these names of ``check`` override them.  If the verdict is valid,
+    The options of these names of ``check`` override them.  The option ``file`` is for histories of
+    other programs: a value that a bundled model would ignore is rejected, and the verdict is unknown if
+    no operation observed the state.  If the verdict is valid,
     ``stats["crashed_needed"]`` counts the operations of unknown outcome that must have taken effect to
     explain the reads, and ``stats["needed"]`` lists the indexes of some.  Whatever the verdict is, the
     result's ``longest_order()`` gives the operations in an order that fits.
@@ -117,29 +122,31 @@ class LinearizableChecker:
     def check(
         self, history: History, options: Mapping[str, Any], budget: Budget
     ) -> LinearizableResult:
+        with _original_events(history):
+            return run_with_values(self.model, partial(self._check, history, options, budget))
+
+    def _check(
+        self, history: History, options: Mapping[str, Any], budget: Budget, model: Model
+    ) -> LinearizableResult:
         engine = _validate_engine(str(options.get("engine", self.engine)))
-        key_seconds = float(options.get("key_seconds", self.key_seconds))
-        keys = _Keys(self.model, engine, key_seconds)
+        order, is_file = options.get("order", self.order), bool(options.get("file"))
+        history, model = _prepared(history, model, order, is_file=is_file)
+        keys = _Keys(model, engine, float(options.get("key_seconds", self.key_seconds)))
         keys.keep_orders = bool(options.get("witness", self.witness))
-        order = options.get("order", self.order)
-        if order is not None and not any(has_version(op, order) for op in history):
-            raise RequestError(
-                f"no completion has a field {order!r} in its ext, or in a map as value"
-            )
-        keys.order_field = order or getattr(self.model, "ordered_by", None)
-        if keys.order_field is not None and self.model.family == "register":
-            history = without_versions(history, keys.order_field)
+        keys.order_field = order or getattr(model, "ordered_by", None)
+        keys.is_observed = not is_file
         try:
-            keys.parts = self.model.split(history)
+            keys.parts = model.split(history)
             keys.decide(budget.part(budget.remaining_s() * (1 - EXPLAIN_SHARE)))
         except BudgetExhausted:
             keys.was_stopped = True
+        reason: str | None = None
         undecided, total, stats = keys.undecided(), len(keys.parts), keys.stats()
         count = len(undecided)
         anomalies: tuple[Anomaly, ...] = ()
         if keys.broken:
             verdict = INVALID
-            anomalies = (*_anomalies(keys, self.model, budget), *keys.misordered.values())
+            anomalies = (*_anomalies(keys, model, budget), *keys.misordered.values())
             summary = f"not linearizable: {anomalies[0].explanation}"
             if len(keys.broken) > 1:
                 summary += f"; {_key_count(len(keys.broken))} broken"
@@ -153,39 +160,34 @@ class LinearizableChecker:
             summary = (
                 f"{keys.order_field} contradicts the operations: {anomalies[0].explanation}"
             )
-        elif undecided or keys.was_stopped:
-            verdict = UNKNOWN
-            listed = ", ".join(name for name, _ in undecided[:5]) + " ..." * (count > 5)
-            scope = f"{count} of {_key_count(total)} ({listed}), {total - count} decided"
-            if not undecided or list(keys.parts) == [None]:
-                scope = "the history"
-            resource = "memory" if {why for _, why in undecided} == {"memory"} else "time"
-            summary = (
-                f"undecided within the budget: {scope}; allow more {resource}, or use fewer operations "
-                "per key or fewer clients at once"
-            )
+        elif (withheld := _why_unknown(keys, order if is_file else None)) is not None:
+            verdict, (reason, summary) = UNKNOWN, withheld
         else:
             verdict = VALID
             needed = sorted(n for outcome in keys.outcomes.values() for n in outcome.needed)
             summary = f"linearizable: {keys.operations} operations on {_key_count(total)}"
             if needed:
                 summary += f"; {len(needed)} of unknown outcome took effect"
+            if keys.versions_skipped and model.family != "register":
+                summary += (
+                    f"; {keys.order_field} not compared in {keys.versions_skipped} results"
+                )
             stats |= {"crashed_needed": len(needed), "needed": needed[:100]}
             stats["operations"] = keys.operations
             if keys.keep_orders:
                 stats["witness"] = keys.witnesses(budget)
-        initial_state = show(self.model.init())
+        initial_state = show(model.init())
         result = LinearizableResult(
             verdict=verdict,
             summary=summary,
-            reason="budget" if verdict == UNKNOWN else None,
+            reason=reason,
             anomalies=anomalies,
             stats=stats,
             kernel=keys.engines(),
-            assumed=(f"each key is a {self.model.name} of its own, first {initial_state}",),
+            assumed=(f"each key is a {model.name} of its own, first {initial_state}",),
             undecided=tuple(f"key {name}: {why}" for name, why in undecided),
         )
-        result.remember(keys.parts, self.model, partial(decide, engine=engine))
+        result.remember(keys.parts, model, partial(decide, engine=engine))
         return result
 
     def decide_instants(self, history: History, budget: Budget) -> tuple[str, Any]:
@@ -194,7 +196,80 @@ class LinearizableChecker:
             decide_instants,
         )  # loads numpy
 
-        return decide_instants(with_refused_cas(history), self.model, budget)
+        def run(model: Model) -> tuple[str, Any]:
+            return decide_instants(*_prepared(history, model, self.order, is_file=True), budget)
+
+        with _original_events(history):
+            return run_with_values(self.model, run)
+
+
+def _prepared(
+    history: History, model: Model, order: str | None, *, is_file: bool
+) -> tuple[History, Model]:
+    """The history as the model reads it, and the model for it."""
+    model.init()  # a wrong initial state is reported even if no operation needs it
+    if order is not None and not any(has_version(op, order) for op in history):
+        raise RequestError(
+            f"no completion has a field {order!r} in its ext, or in a map as value"
+        )
+    ordered_by = getattr(model, "ordered_by", None)
+    field = order or ordered_by
+    if field is not None and (field != ordered_by or model.family == "register"):
+        history = without_versions(history, field)
+    if not is_file:
+        return history, model
+    require_same_keys(history)
+    if hasattr(model, "for_file"):
+        model = model.for_file(history)
+    return with_refused_cas(history) if model.family == "register" else history, model
+
+
+@contextmanager
+def _original_events(history: History) -> Iterator[None]:
+    """Errors name the event as it is in the history, which a model may have rewritten."""
+    try:
+        yield
+    except BadOperation as error:
+        if 0 <= error.op.index < len(history.whole):
+            error.op = history.at(error.op.index)
+        raise
+
+
+def _why_unknown(keys: _Keys, requested_order: str | None) -> tuple[str, str] | None:
+    """The reason and the summary if keys without a violation still do not make a valid verdict.
+
+    Raises:
+        RequestError: the requested order applies to no operation.
+    """
+    undecided, total, model = keys.undecided(), len(keys.parts), keys.model
+    if undecided or keys.was_stopped:
+        count = len(undecided)
+        listed = ", ".join(name for name, _ in undecided[:5]) + " ..." * (count > 5)
+        scope = f"{count} of {_key_count(total)} ({listed}), {total - count} decided"
+        if not undecided or list(keys.parts) == [None]:
+            scope = "the history"
+        resource = "memory" if {why for _, why in undecided} == {"memory"} else "time"
+        return "budget", (
+            f"undecided within the budget: {scope}; allow more {resource}, or use fewer operations "
+            "per key or fewer clients at once"
+        )
+    if keys.order_unchecked:
+        return "budget", (
+            f"undecided within the budget: the order by {keys.order_field} on "
+            f"{_key_count(keys.order_unchecked)}; without that order the history is linearizable"
+        )
+    if requested_order is not None and keys.versions_skipped and not keys.versions_used:
+        raise RequestError(
+            f"--order {requested_order} has no effect: only operations that return a result have the "
+            "field, and it may belong to that result; leave it out, or set ordered_by in a custom model"
+        )
+    if keys.operations and not keys.is_observed:
+        what = "a fence" if model.name == "fenced-lock" else f"the state of the {model.name}"
+        return (
+            "vacuous",
+            f"no operation that succeeded observed {what}, so nothing could be checked",
+        )
+    return None
 
 
 def _anomalies(keys: _Keys, model: Model, budget: Budget) -> tuple[Anomaly, ...]:
@@ -226,6 +301,10 @@ class _Keys:
         was_stopped: whether the budget ended the check from outside; decided keys stay decided.
         keep_orders: keep ``order``, too.
         order_field: the field that has versions, see ``version_order``.
+        order_unchecked: number of keys whose versions were not decided.
+        versions_used: number of calls whose version counts.
+        versions_skipped: number of calls with a version that does not.
+        is_observed: whether some call is known to depend on the state.
     """
 
     def __init__(self, model: Model, engine: str, key_seconds: float) -> None:
@@ -235,8 +314,8 @@ class _Keys:
         self.broken: dict[Any, int] = {}
         self.misordered: dict[Any, Anomaly] = {}
         self.order_field: str | None = None
-        self.operations = 0
-        self.was_stopped = self.keep_orders = False
+        self.operations = self.order_unchecked = self.versions_used = self.versions_skipped = 0
+        self.was_stopped = self.keep_orders = self.is_observed = False
         self._calls: dict[Any, Calls] = {}
         self._hard_s = HARD_SECONDS
 
@@ -265,17 +344,32 @@ class _Keys:
         """Whether the key is linearizable in the order of its versions."""
         calls = self.calls(key)
         versions = versions_of(calls, self.model, field)
+        versioned = {c.begin for c in calls if not c.crashed and has_version(c.last, field)}
+        self.versions_used += len(versions)
+        self.versions_skipped += len(versioned - {calls[number].begin for number in versions})
         if not versions:
             return False
         part = budget.part(budget.remaining_s() / 4)
-        outcome = check_versions(calls, self.model, versions, part)
+        # The search is slow on long queues, and the order of their own engine often fits.
+        outcome = (
+            _distinct(calls, self.model, part, STEPS_FIRST) if self.engine == "auto" else None
+        )
+        if outcome is not None and outcome.verdict == INVALID:
+            return False
+        if (
+            outcome is None
+            or outcome.order is None
+            or not ascends(outcome.order, versions, calls, self.model)
+        ):
+            outcome = check_growth(calls, self.model, versions, part)
+        self.order_unchecked += outcome.verdict == UNKNOWN
         if outcome.verdict == INVALID:
             self.misordered[key] = version_anomaly(
                 key, calls, self.model, versions, outcome.blamed, field
             )
-        if outcome.verdict != VALID:
-            return False
-        self.operations += len(calls)
+        if outcome.verdict != VALID or self.engine not in ("auto", "wgl"):
+            return False  # a requested engine decides too
+        self.operations += _operation_count(calls)
         self._calls[key] = calls
         self._record(key, calls, outcome)
         return True
@@ -290,7 +384,7 @@ class _Keys:
         try:
             calls = self._calls[key] = self.calls(key)
             if key not in self.outcomes:
-                self.operations += len(calls)
+                self.operations += _operation_count(calls)
             outcome = decide(calls, self.model, self.engine, budget, steps_max)
         except RequestError as error:
             if not self.broken:
@@ -309,8 +403,12 @@ class _Keys:
             outcome,
             order=outcome.order if self.keep_orders else None,
             states=(),
-            needed=tuple([calls[number].invoke.index for number in outcome.needed]),
+            needed=tuple(
+                dict.fromkeys(calls[number].invoke.index for number in outcome.needed)
+            ),
         )
+        if outcome.verdict == VALID and not self.is_observed:
+            self.is_observed = observes_state(calls, self.model)
         if outcome.verdict != UNKNOWN:
             del self._calls[key]
         if outcome.verdict == INVALID:
@@ -389,13 +487,14 @@ def decide(
             "engine zones needs reads and writes only, and each value that is read written "
             "once; use --engine auto"
         )
-    distinct = _distinct(calls, model) if engine in ("auto", "distinct") else None
-    if distinct is not None:
-        return distinct
+    if engine in ("auto", "distinct"):
+        distinct = _distinct(calls, model, budget, steps_max)
+        if distinct is not None and (distinct.verdict != UNKNOWN or engine == "distinct"):
+            return distinct
     if engine == "distinct":
         raise RequestError(
-            "engine distinct needs a queue, stack, set or lock that is empty at first, and each "
-            "element put in once; use --engine auto"
+            "engine distinct cannot decide this history: it needs a queue, stack, set or lock that is "
+            "empty at first, with few repeated elements and few timeouts; use --engine auto"
         )
     register = jit_applies(model)
     if engine == "jit" and not register:
@@ -405,14 +504,16 @@ def decide(
     return _search(engine, calls, model, budget, steps_max)
 
 
-def _distinct(calls: Calls, model: Model) -> Outcome | None:
+def _distinct(
+    calls: Calls, model: Model, budget: Budget, steps_max: int | None
+) -> Outcome | None:
     if model.family in (None, "register"):
         return None
     from splitbrain.checkers.linearizable.distinct import (
         check_distinct,
     )  # registers start sooner
 
-    return check_distinct(calls, model)
+    return check_distinct(calls, model, budget, steps_max)
 
 
 def _search(
@@ -436,6 +537,11 @@ def _validate_engine(engine: str) -> str:
     if engine not in ENGINES:
         raise UnknownName("engine", engine, ENGINES)
     return engine
+
+
+def _operation_count(calls: Calls) -> int:
+    """A drain is one operation, and several calls."""
+    return len({call.begin for call in calls})
 
 
 def _key_count(number: int) -> str:

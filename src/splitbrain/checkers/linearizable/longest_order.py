@@ -100,10 +100,13 @@ def order_of(
 def keeps_order(order: Sequence[int], calls: Calls, model: Model) -> bool:
     """Whether it is a linearization that keeps the calls of each client in their order.
 
-    Calls of one client overlap if its clock was too coarse.
+    Calls of one client overlap if its clock was too coarse.  One of unknown outcome may take effect
+    after the client's later calls.
     """
     last: dict[int, int] = {}
     for number in order:
+        if calls[number].crashed:
+            continue
         process = calls[number].invoke.process
         if last.get(process, -1) > number:
             return False

@@ -23,7 +23,8 @@ Actions of the register family (register, cas-register, kv), which engines know:
 
 A failed operation never happened and is dropped, with two exceptions that are observations: a
 completion with ``observed`` in its ``ext`` read that value, and a cas with ``mismatch`` true in its
-``ext`` saw another value than its old one.
+``ext`` saw another value than its old one.  An ok change that returned false was refused: a cas saw
+another value, and the others are dropped.
 """
 
 from __future__ import annotations
@@ -31,6 +32,14 @@ from __future__ import annotations
 from collections.abc import Collection, Hashable, Mapping
 from typing import Any, Final, Literal, Protocol
 
+from splitbrain.checkers.linearizable.responses import (
+    is_echo,
+    is_refusal,
+    require_acknowledgement,
+    require_no_argument,
+    succeeded,
+    unusable,
+)
 from splitbrain.checkers.result_text import show, unknown_function
 from splitbrain.errors import BadOperation, UnknownName
 from splitbrain.history.history import History, freeze
@@ -148,13 +157,14 @@ class Register:
             raise unknown_function(invoke, f"model {self.name}", self._functions)
         if completion is not None and completion.type == "fail":
             return self._observation(function, invoke, completion)
-        succeeded = completion is not None and completion.type == "ok"
         if function == "read":
-            if not succeeded or completion is None:
+            if completion is None or completion.type != "ok":
                 return None
             if completion.value is None and self._wildcard:
                 return None
             return ("read", as_state(completion.value))
+        if is_refusal(invoke, completion):
+            return ("not", as_state(_pair(invoke)[0])) if function == "cas" else None
         if function == "delete":
             return ("write", NIL)
         if function == "cas":
@@ -177,6 +187,29 @@ class Register:
     def split(self, history: History) -> Mapping[Any, History]:
         """By key: registers are independent of each other (locality, Herlihy & Wing 1990)."""
         return history.by_key()
+
+    def for_file(self, history: History) -> Register:
+        """This model, if it uses every value of a history file.
+
+        Raises:
+            BadOperation: a value would be ignored.
+        """
+        for invoke, end in succeeded(history):
+            function, request, response = self._functions.get(invoke.f), invoke.value, end.value
+            if function in ("read", "delete") and request is not None:
+                if function == "delete":
+                    raise unusable(invoke, self.name, "a delete takes no argument")
+                require_no_argument(invoke, end, self.name)
+            if function is None or function == "read" or is_echo(invoke, end):
+                continue
+            # A cas may also return the value that it replaced, or the new one.
+            if function != "cas" or freeze(response) not in freeze(_pair(invoke)):
+                require_acknowledgement(invoke, end, self.name)
+        return self
+
+    def observes(self, action: Action) -> bool:
+        """Whether a completed call with this action depends on the state."""
+        return action[0] not in ("write", "append")
 
     def describe(self, action: Action) -> str:
         """``read 3``, ``cas 3 to 4``, ``see other than 3``."""

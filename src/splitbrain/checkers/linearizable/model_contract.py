@@ -9,16 +9,23 @@ Without this, either would end as a ``TypeError`` somewhere in a search.
 
 from __future__ import annotations
 
+import copy
 from collections.abc import Callable, Collection, Mapping
-from typing import Any, Final, cast
+from typing import Any, Final, TypeVar, cast
+
+import msgspec
 
 from splitbrain.checkers.linearizable.model import Action, Model, State
+from splitbrain.checkers.linearizable.plain_values import custom_classes
+from splitbrain.checkers.linearizable.sequential_object import SequentialObject
 from splitbrain.checkers.result_text import show
 from splitbrain.errors import BadOperation, RequestError, mistake_in, whose
-from splitbrain.history.history import History
+from splitbrain.history.history import Frozen, History, freeze
 from splitbrain.history.op import Op
 
 _TEXT_MAX: Final = 200
+
+T = TypeVar("T")
 
 
 def with_contract(model: Any) -> Model:
@@ -36,6 +43,25 @@ def with_contract(model: Any) -> Model:
             "splitbrain.SequentialObject"
         )
     return model if type(model).__module__.startswith("splitbrain.") else _CheckedModel(model)
+
+
+def run_with_values(model: Model, run: Callable[[Model], T]) -> T:
+    """``run(model)``, repeated with ``freeze``'s markers if a custom model fails on plain values.
+
+    A model that was written for the markers reads a map as ``dict(value[1:])``, for example.  If the
+    second run fails too, the first error is raised.
+    """
+    try:
+        return run(model)
+    except RequestError as error:
+        if not isinstance(model, _CheckedModel) or not model.may_need_markers:
+            raise
+        inner = copy.copy(model.inner)
+        vars(inner)["_needs_markers"] = True
+        try:
+            return run(_CheckedModel(inner))
+        except RequestError:
+            raise error from None
 
 
 def _is_hashable(value: Any) -> bool:
@@ -63,8 +89,34 @@ _RULES: Final[Mapping[str, tuple[Callable[[Any], bool], str]]] = {
 """What each method returns."""
 
 
+class _Exact(msgspec.Struct, frozen=True, eq=False):
+    """A state with booleans in it.  Unlike in Python, true and 1 differ."""
+
+    state: Any
+    frozen: Any
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, _Exact) and self.frozen == other.frozen
+
+    def __hash__(self) -> int:
+        return hash(self.frozen)
+
+    def __str__(self) -> str:
+        return show(self.frozen)
+
+
+def _has_booleans(frozen: Any) -> bool:
+    if isinstance(frozen, tuple | frozenset):
+        return any(map(_has_booleans, frozen))
+    return frozen is Frozen.TRUE or frozen is Frozen.FALSE
+
+
 class _CheckedModel:
-    """Calls ``inner``, and checks what it returns."""
+    """Calls ``inner``, and checks what it returns.
+
+    Engines cache by actions and states.  Those of a model with plain values are therefore converted,
+    so that a write of true is not mistaken for a write of 1.
+    """
 
     def __init__(self, inner: Any) -> None:
         self.inner = inner
@@ -75,30 +127,57 @@ class _CheckedModel:
         self.ordered_by: str | None = getattr(inner, "ordered_by", None)
         self._invocations: dict[Action, Op] = {}
         """The first invocation of each action."""
+        self._is_plain = isinstance(inner, SequentialObject) and inner.has_plain_values()
+        self.may_need_markers = False
+        """Whether the model has raised an exception on plain values."""
+        self._plain_actions: dict[Action, Action] = {}
+        self._has_boolean_requests = False
+        has_own_actions = any("action" in vars(base) for base in custom_classes(type(inner)))
+        if hasattr(inner, "left_over") and not has_own_actions:  # derived from a queue
+            self.drained, self.left_over = self._drained, inner.left_over
 
     def init(self) -> State:
-        return cast(State, self._call("init", None, lambda: ""))
+        return self._exact(self._call("init", None, lambda: ""))
 
     def step(self, state: State, action: Action) -> State | None:
         def situation() -> str:
             return f", asked for {self.describe(action)} in state {_short(show(state))}"
 
         invoke = self._invocations.get(action)
-        new_state = cast(State | None, self._call("step", invoke, situation, state, action))
-        if action[0] in self.observing and new_state not in (None, state):
+        before = state.state if isinstance(state, _Exact) else state
+        plain_action = self._plain_actions.get(action, action)
+        new_state = self._call("step", invoke, situation, before, plain_action)
+        if action[0] in self.observing and new_state not in (None, before):
             problem = (
                 f"{action[0]} is observing, and changed the state to {_short(show(new_state))}"
             )
             raise self._error("step", invoke, situation, problem)
-        return new_state
+        return self._exact(new_state)
+
+    def _exact(self, state: State) -> State:
+        if not self._has_boolean_requests:
+            return state
+        frozen = freeze(state)
+        return _Exact(state, frozen) if _has_booleans(frozen) else state
 
     def action(self, invoke: Op, completion: Op | None) -> Action | None:
         def situation() -> str:
             return f", asked for {invoke.f} {_short(show(invoke.value))}"
 
         action: Action | None = self._call("action", invoke, situation, invoke, completion)
-        if action is not None:
-            self._invocations.setdefault(action, invoke)
+        return None if action is None else self._registered(action, invoke)
+
+    def _drained(self, invoke: Op, completion: Op) -> list[Action]:
+        return [
+            self._registered(step, invoke) for step in self.inner.drained(invoke, completion)
+        ]
+
+    def _registered(self, action: Action, invoke: Op) -> Action:
+        if self._is_plain:
+            plain_action, action = action, freeze(action)
+            self._plain_actions.setdefault(action, plain_action)
+            self._has_boolean_requests |= _has_booleans(action[1:2])
+        self._invocations.setdefault(action, invoke)
         return action
 
     def split(self, history: History) -> Mapping[Any, History]:
@@ -106,7 +185,10 @@ class _CheckedModel:
 
     def describe(self, action: Action) -> str:
         invoke = self._invocations.get(action)
-        return str(self._call("describe", invoke, lambda: f", asked for {action}", action))
+        plain_action = self._plain_actions.get(action, action)
+        return str(
+            self._call("describe", invoke, lambda: f", asked for {action}", plain_action)
+        )
 
     def _call(
         self, method: str, invoke: Op | None, situation: Callable[[], str], *arguments: Any
@@ -121,6 +203,7 @@ class _CheckedModel:
             raise
         except Exception as error:  # noqa: BLE001 (whatever a plug-in raises)
             problem = mistake_in(error) or str(error)
+            self.may_need_markers = self._is_plain
         raise self._error(method, invoke, situation, problem)
 
     def _error(

@@ -198,12 +198,18 @@ class _Search:
         """The configurations after one more call."""
         state, done, free = key
         tried_actions: set[Action] = set()
+        drains: set[int] = set()
         successors = _Configurations(self.counts)
         # Of two equal actions, the call that ends first takes effect first.
         for bit, call in sorted(self.open.items(), key=lambda item: item[1].end):
-            if done & bit or call.action in tried_actions:
+            if done & bit or call.begin in drains:
                 continue
-            tried_actions.add(call.action)
+            if call.invoke.f == "drain":  # only its next step is possible
+                drains.add(call.begin)
+            elif call.action in tried_actions:
+                continue
+            else:
+                tried_actions.add(call.action)
             new_state = self.model.step(state, call.action)
             if new_state is not None:
                 hidden = self._hidden_writes(call.action) & ~(done | bit)

@@ -4,6 +4,10 @@ A call lasts from the index of its invocation to that of its completion.  Indexe
 a total order: one call precedes another only if the harness recorded its end before the other's
 begin.  A call of unknown outcome ends at OPEN, after all events, and need not take effect.  Crashed
 reads, and failures that observed nothing, do not matter and are left out.
+
+A ``drain`` of a queue need not be atomic, so it becomes several calls with the same interval: a dequeue
+for each element, and one that found nothing.  They take effect in the order of their numbers.  A drain
+of unknown outcome becomes as many dequeues of unknown outcome as there are elements left.
 """
 
 from __future__ import annotations
@@ -11,12 +15,13 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
 from heapq import heappop, heappush
-from itertools import accumulate
+from itertools import accumulate, pairwise
 from typing import Any, Final, Protocol
 
 import msgspec
 
 from splitbrain.checkers.linearizable.model import Action, Model
+from splitbrain.checkers.linearizable.replay import accepts
 from splitbrain.history.op import Op
 
 OPEN: Final = 1 << 62
@@ -100,7 +105,12 @@ def calls_of(history: Invocations, model: Model) -> Calls:
     """
     calls: list[Call] = []
     action_of = model.action
+    drained = getattr(model, "drained", None)
+    drains: list[tuple[Op, Op | None]] = []
     for invoke, completion in history.invocations():
+        if drained is not None and invoke.f == "drain":
+            drains.append((invoke, completion))
+            continue
         action = action_of(invoke, completion)
         if action is None:
             continue
@@ -117,7 +127,46 @@ def calls_of(history: Invocations, model: Model) -> Calls:
                 completion=completion,
             )
         )
-    return tuple(calls)
+    return _with_drains(calls, drains, model) if drains else tuple(calls)
+
+
+def _with_drains(
+    calls: list[Call], drains: Sequence[tuple[Op, Op | None]], queue: Any
+) -> Calls:
+    """The calls together with those that the drains consist of."""
+
+    def step(invoke: Op, completion: Op | None, end: int, action: Action) -> Call:
+        return Call(
+            number=-1,
+            begin=invoke.index,
+            end=end,
+            action=action,
+            invoke=invoke,
+            completion=completion,
+        )
+
+    for invoke, completion in drains:
+        if completion is not None:
+            actions = queue.drained(invoke, completion)
+            calls += [step(invoke, completion, completion.index, action) for action in actions]
+    # The first drain of unknown outcome can take whatever a later one can.
+    unknown = next((d for d in drains if d[1] is None or d[1].type == "info"), None)
+    if unknown is not None:
+        count = queue.left_over([call.action for call in calls])
+        calls += [step(*unknown, OPEN, queue.action(unknown[0], None))] * count
+    calls.sort(key=lambda call: call.begin)
+    return tuple(
+        msgspec.structs.replace(call, number=number) for number, call in enumerate(calls)
+    )
+
+
+def drain_steps(calls: Calls) -> Iterator[tuple[Call, Call]]:
+    """The pairs of completed calls that follow each other within a drain."""
+    return (
+        (earlier, later)
+        for earlier, later in pairwise(calls)
+        if earlier.begin == later.begin and earlier.invoke.f == "drain" and not later.crashed
+    )
 
 
 def events_of(calls: Calls) -> Iterator[tuple[bool, Call]]:
@@ -154,9 +203,8 @@ def is_linearization(calls: Calls, order: Sequence[int], model: Model) -> bool:
         call.begin > other.end for call, other in zip(ordered_calls, first_to_end, strict=True)
     ):
         return False
-    state = model.init() if order else None
-    for call in ordered_calls:
-        state = model.step(state, call.action)
-        if state is None:
-            return False
-    return True
+    steps = list(drain_steps(calls))
+    position = {number: i for i, number in enumerate(order)} if steps else {}
+    if any(position[earlier.number] > position[later.number] for earlier, later in steps):
+        return False
+    return accepts(model, [call.action for call in ordered_calls])

@@ -16,7 +16,13 @@ from typing import TYPE_CHECKING
 
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.linearizable.model import Model
-from splitbrain.checkers.linearizable.prepare import OPEN, Calls, Outcome, events_of
+from splitbrain.checkers.linearizable.prepare import (
+    OPEN,
+    Calls,
+    Outcome,
+    drain_steps,
+    events_of,
+)
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID
 
 if TYPE_CHECKING:
@@ -52,6 +58,8 @@ def check_reference(
             ended_mask |= 1 << call.number
         else:
             predecessors.append(ended_mask)
+    for earlier, later in drain_steps(calls):
+        predecessors[later.number] |= 1 << earlier.number
     completed = sum(1 << call.number for call in calls if not call.crashed)
     steps = OPEN if steps_max is None else steps_max
     bounds = (("memory", budget.bytes_max // BYTES_PER_STATE), ("steps", steps))

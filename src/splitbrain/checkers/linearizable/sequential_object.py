@@ -21,9 +21,15 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from typing import Any, Final
 
-from splitbrain.checkers.linearizable.model import NIL, Action, State, as_state
+from splitbrain.checkers.linearizable.model import NIL, Action, State
+from splitbrain.checkers.linearizable.plain_values import (
+    PlainMap,
+    is_same_result,
+    plain_value,
+    takes_plain_values,
+)
 from splitbrain.checkers.result_text import show, unknown_function
-from splitbrain.history.history import History, freeze
+from splitbrain.history.history import Frozen, History, freeze
 from splitbrain.history.op import Op
 
 __all__ = ["ANY", "SequentialObject"]
@@ -64,39 +70,67 @@ class SequentialObject:
     initial: Any = None
     ordered_by: str | None = None
     family: str | None = None
+    _needs_markers = False
 
     def __init__(self, *, initial: Any = None) -> None:
         """``initial``: another first state than that of the class."""
         if initial is not None:
-            self.initial = initial
+            self.initial = _with_keys_like(initial, self.initial)
+
+    def as_value(self, value: Any) -> Any:
+        """A value of a history in the hashable form in which this model receives it."""
+        if value is None or type(value) is int or type(value) is str:
+            return value
+        return plain_value(value) if self.has_plain_values() else freeze(value)
+
+    def has_plain_values(self) -> bool:
+        """Whether this model receives plain values; see ``plain_values``."""
+        model: type = type(self)
+        return not self._needs_markers and takes_plain_values(model)
 
     def apply(self, state: Any, f: str, value: Any) -> tuple[Any, Any] | None:
         """The next state and the result of an operation; None: it cannot happen in this state.
 
-        Lists arrive as tuples.
+        Lists arrive as tuples, and maps as dictionaries that cannot be changed.
         """
         raise NotImplementedError(f"model {self.name}: override apply, or step")
 
     def init(self) -> State:
         """The initial state."""
-        state: State = as_state(self.initial)
+        state: State = NIL if self.initial is None else self.as_value(self.initial)
         return state
 
     def step(self, state: State, action: Action) -> State | None:
         """The state after an action, or None if it is impossible."""
         f, value, observed = action
         transition = self.apply(None if state is NIL else state, f, value)
+        is_failed_cas = f == "cas" and (observed is False or observed is Frozen.FALSE)
         if transition is None:
-            return None
+            return state if is_failed_cas else None
         if type(transition) is not tuple or len(transition) != 2:
             raise TypeError(
                 f"apply returned {transition!r}, not (state, result), nor None for what cannot happen"
             )
         new_state, result = transition
-        if observed is not ANY and result is not ANY and freeze(result) != observed:
-            return None
+        if type(new_state) is dict:
+            new_state = self.as_value(new_state)
         state_after: State = NIL if new_state is None else new_state
-        return state_after
+        if is_failed_cas and result is not False and result is not Frozen.FALSE:
+            return state if state_after == state and result is not True else None
+        if observed is ANY or result is ANY or self._is_result(result, observed):
+            return state_after
+        return None
+
+    def _is_result(self, result: Any, observed: Any) -> bool:
+        if not self.has_plain_values():
+            return bool(freeze(result) == observed)
+        if is_same_result(result, observed):
+            return True
+        if not isinstance(observed, PlainMap) or observed.keys() - {"value"} != {
+            self.ordered_by
+        }:
+            return False
+        return is_same_result(result, observed.get("value"))
 
     def action(self, invoke: Op, completion: Op | None) -> Action | None:
         """What a call did; None if it failed, or its outcome is unknown and it would change nothing."""
@@ -105,8 +139,10 @@ class SequentialObject:
         if completion is not None and completion.type == "fail":
             return None
         if completion is not None and completion.type == "ok":
-            return invoke.f, freeze(invoke.value), freeze(completion.value)
-        return None if invoke.f in self.observing else (invoke.f, freeze(invoke.value), ANY)
+            return invoke.f, self.as_value(invoke.value), self.as_value(completion.value)
+        return (
+            None if invoke.f in self.observing else (invoke.f, self.as_value(invoke.value), ANY)
+        )
 
     def split(self, history: History) -> Mapping[Any, History]:
         """Each key is an object of its own."""
@@ -114,7 +150,21 @@ class SequentialObject:
 
     def describe(self, action: Action) -> str:
         """``enqueue 3``, ``dequeue -> 3``."""
-        f, value, result = action
+        f, value, result = freeze(action)
         argument = "" if value is None else f" {show(value)}"
         shows_nothing = result is ANY or (value is not None and result == value)
         return f"{f}{argument}" if shows_nothing else f"{f}{argument} -> {show(result)}"
+
+
+def _with_keys_like(value: Any, example: Any) -> Any:
+    """The value with numbers as keys where the example has them, because JSON has only text keys."""
+    if not isinstance(value, Mapping) or not isinstance(example, Mapping) or not example:
+        return value
+    is_numeric = all(type(key) is int for key in example)
+    some_item = next(iter(example.values()))
+    converted = {}
+    for key, item in value.items():
+        is_number = is_numeric and isinstance(key, str) and key.removeprefix("-").isdecimal()
+        name = int(key) if is_number else key
+        converted[name] = _with_keys_like(item, example.get(name, some_item))
+    return converted

@@ -8,7 +8,8 @@ An order that fits proves that the operations are linearizable.  If there is non
 contradict the operations:
 
 - one had ended before another began, and has the higher version; or
-- the results do not fit the order, as if a read at version 7 returned what version 6 had replaced.
+- the results do not fit the order, as if a read at version 7 returned what version 6 had replaced; or
+- two changes have the same version.
 
 Then the server reported a wrong order, or the operations are not linearizable in any order: the checker
 finds out which.  Versions are compared within a key.
@@ -17,20 +18,23 @@ finds out which.  Versions are compared within a key.
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Any
+from itertools import pairwise
+from typing import Any, cast
 
 import msgspec
 
 from splitbrain.checkers.budget import Budget
-from splitbrain.checkers.linearizable.model import NIL, Model
+from splitbrain.checkers.linearizable.model import NIL, Action, Model, State, observing_kinds
 from splitbrain.checkers.linearizable.prepare import Call, Calls, Outcome, events_of
+from splitbrain.checkers.linearizable.responses import is_acknowledgement
 from splitbrain.checkers.linearizable.sequential_object import ANY
 from splitbrain.checkers.linearizable.wgl import check_wgl
 from splitbrain.checkers.result_text import anomaly, key_prefix
 from splitbrain.checkers.time_text import in_order, when
-from splitbrain.checkers.verdict import INVALID, Anomaly
-from splitbrain.errors import RequestError
-from splitbrain.history.history import History
+from splitbrain.checkers.verdict import INVALID, VALID, Anomaly
+from splitbrain.errors import BadOperation
+from splitbrain.history.contradictions import with_replaced
+from splitbrain.history.history import Frozen, History
 from splitbrain.history.op import Op
 
 Version = tuple[int | float, ...]
@@ -40,77 +44,83 @@ Version = tuple[int | float, ...]
 def versions_of(calls: Calls, model: Model, field: str) -> dict[int, Version]:
     """The versions of the completed calls that have one, by number.
 
-    What a call returned may have the version of the change that made it.  That fits a register, but not
-    a queue, whose elements are taken long after they were put there.  So calls of other objects count
-    only if they return nothing, or if the model says by ``ordered_by`` that all have a version.  Absent
-    values have none.
-
     Raises:
-        RequestError: a version is no number, and no list of numbers.
+        BadOperation: a version is no number, and no list of numbers.
     """
-    is_register, all_versioned = (
-        model.family == "register",
-        getattr(model, "ordered_by", None) == field,
-    )
+    all_versioned = getattr(model, "ordered_by", None) == field and model.family != "register"
     return {
         call.number: _version(call.completion, field)
         for call in calls
         if not call.crashed
         and call.completion is not None
         and has_version(call.completion, field)
-        and (
-            call.action != ("read", NIL)
-            if is_register
-            else all_versioned or call.action[-1] is ANY
-        )
+        and (all_versioned or _has_own_version(call, model))
     }
+
+
+def _has_own_version(call: Call, model: Model) -> bool:
+    """Whether the version in a response is that of the whole object when the call took effect.
+
+    An element that a call returns may instead have the version with which it was put there, long
+    before.  An absent value may have none.
+    """
+    action = call.action
+    if model.family == "register":
+        return action != ("read", NIL)
+    if model.family == "set":
+        is_change = action[0] != "contains" and action[2] is not Frozen.FALSE
+        return bool(action[2]) if action[0] == "read" else is_change
+    if getattr(model, "versions_all_calls", False) or action[-1] is ANY:
+        return True
+    assert call.completion is not None
+    # Of a custom model, a change with an argument that returns nothing; not a take that found nothing.
+    return (
+        len(action) > 1
+        and action[1] is not None
+        and action[0] not in observing_kinds(model)
+        and is_acknowledgement(call.invoke, call.completion)
+        and call.completion.value is not False
+    )
 
 
 def has_version(completion: Op, field: str) -> bool:
     """Whether the field is in ``ext``, or in a value that is a map."""
-    return any(
-        isinstance(data, Mapping) and field in data for data in _version_sources(completion)
-    )
+    if completion.ext is not None and field in completion.ext:
+        return True
+    return isinstance(completion.value, dict) and field in completion.value
 
 
 def without_versions(history: History, field: str) -> History:
-    """The history with the versions in ``ext`` instead of beside the value that a read returned.
+    """The history with the versions in ``ext`` instead of in the values of responses.
 
-    That is, with 3 instead of ``{"value": 3, "revision": 7}``.
+    That is, with 3 instead of ``{"value": 3, "revision": 7}``.  If requests write maps that have the
+    field themselves, other maps with it are data, and stay as they are.
     """
-    changed = {
-        op.index: msgspec.structs.replace(
-            op, value=op.value["value"], ext={**(op.ext or {}), field: op.value[field]}
-        )
-        for op in history
-        if isinstance(op.value, Mapping) and op.value.keys() == {"value", field}
-    }
-    if not changed:
-        return history
-    indexes = {op.index for op in history}
-    return history.whole.with_ops(changed).filter(lambda op: op.index in indexes)
-
-
-def _version_sources(completion: Op) -> tuple[Any, Any]:
-    return completion.ext, completion.value
+    holders = [op for op in history if isinstance(op.value, dict) and field in op.value]
+    is_data = any(op.type == "invoke" for op in holders)
+    changed = {}
+    for op in holders:
+        rest = {name: item for name, item in op.value.items() if name != field}
+        if rest.keys() == {"value"} or not is_data:
+            value = rest.get("value") if rest.keys() <= {"value"} else rest
+            ext = {**(op.ext or {}), field: op.value[field]}
+            changed[op.index] = msgspec.structs.replace(op, value=value, ext=ext)
+    return with_replaced(history, changed)
 
 
 def _version(completion: Op, field: str) -> Version:
-    sources = (
-        data
-        for data in _version_sources(completion)
-        if isinstance(data, Mapping) and field in data
-    )
-    value = next(sources)[field]
+    ext = completion.ext or {}
+    value = ext[field] if field in ext else completion.value[field]
+    if type(value) is int:
+        return (value,)
     parts = value if isinstance(value, list | tuple) else [value]
     # JSON made from protobuf has large numbers as text.
     parts = [
         int(part) if isinstance(part, str) and part.isdecimal() else part for part in parts
     ]
     if not parts or any(type(part) not in (int, float) for part in parts):
-        raise RequestError(
-            f"event {completion.index}: {field} is {value!r}; only numbers, and lists of them, give an "
-            "order"
+        raise BadOperation(
+            completion, f"{field} is {value!r}; only numbers, and lists of them, give an order"
         )
     return tuple(parts)
 
@@ -138,6 +148,86 @@ def check_versions(
     return msgspec.structs.replace(outcome, engine="versions")
 
 
+def check_growth(
+    calls: Calls, model: Model, versions: Mapping[int, Version], budget: Budget
+) -> Outcome:
+    """As ``check_versions``, and no two calls that change the state have the same version.
+
+    If two do, ``blamed`` are those.
+    """
+    kinds = observing_kinds(model)
+    first_with: dict[tuple[Version, bool], Call] = {}
+    shared: dict[int, Call] = {}
+    for number, version in versions.items():
+        call = calls[number]
+        is_change = call.action[0] not in kinds
+        if model.family == "register" and call.action[0] == "not":
+            continue
+        first = first_with.setdefault((version, is_change), call)
+        if first is call:
+            continue
+        if model.family == "register" and first.action[-1] != call.action[-1]:
+            return Outcome(verdict=INVALID, engine="versions", blamed=(first.number, number))
+        if is_change:
+            shared |= {first.number: call, number: first}
+    outcome = check_versions(calls, model, versions, budget)
+    if outcome.verdict != VALID or not shared:
+        return outcome
+    # Whether these calls change the state depends on the order.
+    versioned_calls = [
+        msgspec.structs.replace(
+            call,
+            action=(
+                call.action[0],
+                call.action,
+                versions[call.number] if call.number in shared else None,
+            ),
+        )
+        for call in calls
+    ]
+    outcome = check_wgl(
+        versioned_calls, cast(Model, _Growing(model)), budget, versions=versions
+    )
+    blamed: tuple[int, ...] = ()
+    if outcome.verdict == INVALID:
+        misfit = min(shared, key=lambda number: abs(number - outcome.blamed[0]))
+        blamed = tuple(sorted((misfit, shared[misfit].number)))
+    return msgspec.structs.replace(outcome, engine="versions", blamed=blamed)
+
+
+class _Growing:
+    """A model that also remembers the version of the last change; actions carry their version."""
+
+    family = None
+
+    def __init__(self, model: Model) -> None:
+        self.model, self.observing = model, observing_kinds(model)
+
+    def init(self) -> State:
+        return self.model.init(), None
+
+    def step(self, state: Any, action: Action) -> State | None:
+        (before, last_version), (_, inner_action, version) = state, action
+        after = self.model.step(before, inner_action)
+        if after is None:
+            return None
+        if version is None or after == before:
+            return after, last_version
+        return None if version == last_version else (after, version)
+
+
+def ascends(
+    order: Sequence[int], versions: Mapping[int, Version], calls: Calls, model: Model
+) -> bool:
+    """Whether an order of calls has ascending versions, and a new one for each possible change."""
+    kinds = observing_kinds(model)
+    versioned = [number for number in order if number in versions]
+    changes = [versions[number] for number in versioned if calls[number].action[0] not in kinds]
+    return len(set(changes)) == len(changes) and all(
+        versions[earlier] <= versions[later] for earlier, later in pairwise(versioned)
+    )
+
+
 def version_anomaly(
     key: Any,
     calls: Calls,
@@ -159,7 +249,12 @@ def version_anomaly(
 
     involved = [calls[number] for number in blamed]
     misfit = involved[-1]
-    if len(involved) > 1:
+    if len(involved) > 1 and versions[blamed[0]] == versions[blamed[1]]:
+        text = (
+            f"{call_text(involved[0])} and {call_text(misfit)} have the same {field}, but it must grow "
+            "with each change"
+        )
+    elif len(involved) > 1:
         end_time, begin_time = in_order(involved[0].last, misfit.invoke)
         text = (
             f"{call_text(misfit)} began at {begin_time}, after {call_text(involved[0])} had ended at "

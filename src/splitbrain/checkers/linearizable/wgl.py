@@ -14,8 +14,8 @@ placed calls, state), and backtracks from one that it has visited.  Three change
 A call that changes nothing, such as a read, is placed as soon as it is possible, without a branch:
 placing it later is never easier.
 
-Calls of one client may overlap if its clock was too coarse (``coarse_clocks``).  They are still placed
-in their order.
+Calls of one client may overlap if its clock was too coarse (``coarse_clocks``), or if they are the
+steps of a drain.  They are still placed in their order.
 
 Sound and complete for every model within the budget.  Worst case exponential in the concurrency.
 Wing & Gong 1993; Lowe, *Testing for linearizability*, Concurrency and Computation 29(4), 2017.
@@ -78,10 +78,11 @@ class _Search:
         self.latest_horizon = max(self.latest_horizon, horizon)
         ready = [position for position in unplaced if self.completed[position].begin < horizon]
         if self.previous_of_client:
+            waiting = set(unplaced)
             ready = [
                 position
                 for position in ready
-                if self.previous_of_client.get(position) not in unplaced
+                if self.previous_of_client.get(position) not in waiting
             ]
         if self.sorted_versions:
             following = self.next_version(base, bits)

@@ -33,6 +33,9 @@ from splitbrain.checkers.verdict import INVALID
 UNCERTAIN_TRIED_MAX: Final = 20
 """The most operations of unknown outcome that are tested: does every order need them?"""
 TRIED_STEPS: Final = 2_000
+CONTAINER_CALLS_MAX: Final = 500
+"""A longer order of a container is shown as its engine made it, with the few calls of unknown outcome
+that the engine used: testing one of them copies the container at each later call."""
 
 
 def witness(
@@ -47,8 +50,8 @@ def witness(
     order = order_of(calls, model, order, budget)
     if order is None:
         return None
-    minimal_order = _minimal_order([calls[number] for number in order], model)
-    uncertain = [call for call in minimal_order if call.crashed]
+    minimal_order = _minimal_order([calls[number] for number in order], model, budget)
+    uncertain = {call.begin: call for call in minimal_order if call.crashed}.values()
     return {
         "key": key,
         "order": [[call.invoke.index, model.describe(call.action)] for call in minimal_order],
@@ -64,21 +67,30 @@ def witness(
     }
 
 
-def _minimal_order(order: Sequence[Call], model: Model) -> list[Call]:
-    """The order without calls of unknown outcome on which no later result depends."""
-    states = [model.init()]
-    for call in order:
-        after = model.step(states[-1], call.action)
-        assert after is not None, "the order was verified"
-        states.append(after)
-    kept: list[Call] = []
-    for i in reversed(range(len(order))):
-        state_before, state_after = states[i : i + 2]
-        if not order[i].crashed or not _accepts_without(
-            state_before, state_after, reversed(kept), model
-        ):
-            kept.append(order[i])
-    return kept[::-1]
+def _minimal_order(order: list[Call], model: Model, budget: Budget) -> list[Call]:
+    """The order without calls of unknown outcome on which no later result depends.
+
+    Only the current state is kept, because states may be as large as the history.  Dropping a call can
+    make an earlier one unnecessary, so the pass is repeated.  If the budget ends, some such calls stay.
+    """
+    if model.family not in (None, "register", "lock") and len(order) > CONTAINER_CALLS_MAX:
+        return order
+    while any(call.crashed for call in order):
+        state: State | None = model.init()
+        kept: list[Call] = []
+        for i, call in enumerate(order):
+            if call.crashed and budget.exceeded():
+                return kept + order[i:]
+            after = model.step(state, call.action)
+            assert after is not None, "the order was verified"
+            following = (order[j] for j in range(i + 1, len(order)))
+            if not call.crashed or not _accepts_without(state, after, following, model):
+                kept.append(call)
+                state = after
+        if len(kept) == len(order):
+            break
+        order = kept
+    return order
 
 
 def _accepts_without(
@@ -95,9 +107,11 @@ def _accepts_without(
 
 def _is_needed(call: Call, calls: Calls, model: Model, budget: Budget) -> bool:
     """Whether the calls are known to have no linearization without this one."""
-    fewer = renumbered(other for other in calls if other is not call)
     if budget.exceeded():
         return False
+    fewer = renumbered(
+        other for other in calls if other.begin != call.begin or not other.crashed
+    )
     if contradiction(fewer, model) is not None:
         return True
     return check_wgl(fewer, model, budget, TRIED_STEPS).verdict == INVALID

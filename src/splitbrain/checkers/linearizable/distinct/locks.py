@@ -17,6 +17,7 @@ from typing import Any
 from splitbrain.checkers.linearizable.distinct.alternating import Stuck, alternating
 from splitbrain.checkers.linearizable.distinct.contradictory import Contradictory, origin
 from splitbrain.checkers.linearizable.prepare import OPEN, Call, Calls
+from splitbrain.checkers.linearizable.sequential_object import ANY
 from splitbrain.checkers.linearizable.zones import Cluster, cluster_order, conflict
 from splitbrain.checkers.result_text import show
 from splitbrain.checkers.time_text import when
@@ -31,6 +32,8 @@ def lock_order(calls: Calls) -> list[Call] | None:
     by_owner: dict[Any, list[Call]] = {}
     for call in calls:
         by_owner.setdefault(call.action[1], []).append(call)
+    if ANY in by_owner:  # a call of unknown outcome whose owner is unknown
+        return None
     if by_owner.keys() <= {None}:
         return _mutex_order(calls)
     clusters: list[Cluster] = []
@@ -54,19 +57,22 @@ def _holdings(calls: list[Call]) -> list[Cluster] | None:
     """Each acquire of an owner with its release; None if calls of unknown outcome leave a choice."""
     if any(before.end >= call.begin for before, call in pairwise(calls) if not before.crashed):
         return None
+    first_crash = next((call.begin for call in calls if call.crashed), OPEN)
     following = [*(call.action[0] for call in calls[1:]), "acquire"]
     calls = [
         call
         for call, next_function in zip(calls, following, strict=True)
         if not call.crashed or call.action[0] == "release" or next_function == "release"
-    ]  # nothing depends on an acquire of unknown outcome that was not released
+    ]  # if the other calls alternate, they do not need these acquires of unknown outcome
     if calls and calls[-1].crashed and (len(calls) == 1 or calls[-2].action[0] == "release"):
         calls = calls[:-1]
     if any(before.crashed and call.crashed for before, call in pairwise(calls)):
         return None
     for number, call in enumerate(calls):
         if call.action[0] != ("acquire", "release")[number % 2]:
-            if any(earlier.crashed for earlier in calls[: number + 1]):
+            # An acquire that was left out may have taken effect late, just before this release.
+            may_be_late = call.action[0] == "release" and first_crash < call.end
+            if may_be_late or any(earlier.crashed for earlier in calls[: number + 1]):
                 return None
             raise _not_alternating(call, calls[:number])
     clusters = []

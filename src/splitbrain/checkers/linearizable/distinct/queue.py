@@ -32,7 +32,8 @@ from splitbrain.checkers.linearizable.distinct.contents import (
     split_elements,
 )
 from splitbrain.checkers.linearizable.distinct.contradictory import Contradictory, origin
-from splitbrain.checkers.linearizable.prepare import Call, Calls
+from splitbrain.checkers.linearizable.distinct.drains import drained_order
+from splitbrain.checkers.linearizable.prepare import Call, Calls, drain_steps
 
 
 def queue_order(calls: Calls) -> list[Call] | None:
@@ -56,6 +57,8 @@ def queue_order(calls: Calls) -> list[Call] | None:
         points = empty_points(elements + other_elements, contents.empty_takes)
     except Contradictory as contradiction:
         raise explain_unknown_takes(contradiction, contents) from None
+    if any(drain_steps(calls)):
+        return drained_order(elements + other_elements, contents.empty_takes, fifo=True)
     last_needed = max(
         [item.put.begin for item in elements] + [point for point, _ in points], default=-1
     )

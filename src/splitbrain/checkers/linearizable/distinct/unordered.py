@@ -17,7 +17,8 @@ from splitbrain.checkers.linearizable.distinct.contents import (
     split_elements,
 )
 from splitbrain.checkers.linearizable.distinct.contradictory import Contradictory
-from splitbrain.checkers.linearizable.prepare import Call, Calls
+from splitbrain.checkers.linearizable.distinct.drains import drained_order
+from splitbrain.checkers.linearizable.prepare import Call, Calls, drain_steps
 
 
 def unordered_order(calls: Calls) -> list[Call] | None:
@@ -40,6 +41,8 @@ def unordered_order(calls: Calls) -> list[Call] | None:
         points = empty_points(elements + other_elements, contents.empty_takes)
     except Contradictory as contradiction:
         raise explain_unknown_takes(contradiction, contents) from None
+    if any(drain_steps(calls)):
+        return drained_order(elements + other_elements, contents.empty_takes, fifo=False)
     last_point = points[-1][0] if points else -1
     other_elements = [
         item if item.inside_from < last_point else make_element(item.put, None)

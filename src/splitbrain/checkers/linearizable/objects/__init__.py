@@ -14,7 +14,7 @@ family     action                     result
 ..         ``("remove", v, r)``       whether it was there, likewise
 ..         ``("contains", v, r)``     likewise
 ..         ``("read", None, r)``      all elements, a frozenset
-``lock``   ``("acquire", o, ANY)``    ``o`` is the owner, None if anybody may release the lock
+``lock``   ``("acquire", o, ANY)``    ``o`` is the owner (ANY if unknown); None for a mutex
 ..         ``("release", o, ANY)``
 =========  =========================  ============================================================
 

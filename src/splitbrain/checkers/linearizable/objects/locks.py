@@ -1,24 +1,47 @@
 """Locks and a semaphore.
 
-An ``acquire`` that returned false did not get the lock.  The owner of a lock is the process, or whom
-the values of its invocations name: a client, or ``{"client": ...}``.  Anybody may release a mutex.
+An ``acquire`` or ``release`` that returned false had no effect.  The owner of a lock is the process, or
+whom the values of its operations name (``lock_values``).  Anybody may release a mutex or a semaphore.
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
-from typing import Any
+from typing import Any, Final
+
+from msgspec.structs import replace
 
 from splitbrain.checkers.linearizable.model import Action, State
+from splitbrain.checkers.linearizable.objects.bundled import BundledObject
+from splitbrain.checkers.linearizable.objects.lock_values import (
+    entry,
+    fence_of,
+    has_request_ids,
+    requested_owner,
+    require_known_entries,
+    with_fences_as_entries,
+    with_owners_of_responses,
+)
+from splitbrain.checkers.linearizable.responses import (
+    excerpt,
+    is_acknowledgement,
+    is_refusal,
+    succeeded,
+    unusable,
+)
 from splitbrain.checkers.linearizable.sequential_object import ANY, SequentialObject
 from splitbrain.errors import BadOperation, RequestError
-from splitbrain.history.history import History, freeze
+from splitbrain.history.contradictions import with_replaced
+from splitbrain.history.history import History
 from splitbrain.history.op import Op
 
 __all__ = ["FencedLock", "Lock", "Mutex", "ReentrantLock", "Semaphore"]
 
+_AT_LEAST: Final = "at least"
+"""In the state of a fenced lock: the holder's fence is not known exactly."""
 
-class Mutex(SequentialObject):
+
+class Mutex(BundledObject):
     """acquire, release: in turn, by whomever."""
 
     name = "mutex"
@@ -33,17 +56,62 @@ class Mutex(SequentialObject):
         """The states are ``()`` and ``(owner,)``."""
         if f == "acquire":
             return None if state else ((value,), ANY)
-        return ((), ANY) if state == (value,) else None
+        return ((), ANY) if state and _may_be_same(state[0], value) else None
 
     def action(self, invoke: Op, completion: Op | None) -> Action | None:
         """See the table in :mod:`.objects`."""
         action = super().action(invoke, completion)
-        is_refused = completion is not None and completion.value is False
-        return None if action is None or is_refused else (invoke.f, self.owner(invoke), ANY)
+        if action is None or is_refusal(invoke, completion):
+            return None
+        return invoke.f, self.owner(invoke), ANY
 
     def owner(self, invoke: Op) -> Any:
         """Who acquires or releases it; None if that does not matter."""
         return None
+
+    def observes(self, action: Action) -> bool:
+        """To succeed, an acquire must find it free, and a release must find it held."""
+        return True
+
+    def for_file(self, history: History) -> Mutex:
+        for invoke, end in self._operations(history):
+            require_known_entries(invoke, end, self.name)
+            if not isinstance(end.value, dict) and not is_acknowledgement(invoke, end):
+                self._check_bare_response(end)
+            for op in (invoke, end):
+                self._check_entries(op)
+        return self
+
+    def _operations(self, history: History) -> list[tuple[Op, Op]]:
+        """The successful operations, except those whose response only repeats a name."""
+        return [
+            (invoke, end)
+            for invoke, end in succeeded(history)
+            if invoke.f in self.functions
+            and (
+                invoke.ext
+                or end.ext
+                or isinstance(end.value, dict)
+                or invoke.value != end.value
+            )
+        ]
+
+    def _check_bare_response(self, end: Op) -> None:
+        raise unusable(
+            end,
+            self.name,
+            "it must be nil, true, false (refused), the value of the request, or a map such as "
+            '{"client": "c1"}; for a fence, use --model fenced-lock',
+        )
+
+    def _check_entries(self, op: Op) -> None:
+        if entry(op, "permits") not in (None, 1):
+            raise unusable(op, self.name, "use --model semaphore", "permits")
+        self._check_fence(op)
+
+    def _check_fence(self, op: Op) -> None:
+        if fence_of(op):
+            raise unusable(op, self.name, "use --model fenced-lock", "fence")
 
 
 class Lock(Mutex):
@@ -52,20 +120,20 @@ class Lock(Mutex):
     name = "lock"
 
     def owner(self, invoke: Op) -> Any:
-        name = _named_owner(invoke)
+        name = requested_owner(invoke)
         return invoke.process if name is None else name
 
     def split(self, history: History) -> Mapping[Any, History]:
         """Each key is a lock of its own.
 
         Raises:
-            BadOperation: only some operations name an owner, so nobody knows which belong together.
+            BadOperation: only some operations name an owner, so it is unknown which belong together.
         """
-        parts = super().split(history)
+        parts = super().split(with_owners_of_responses(history))
         for part in parts.values():
             invocations: dict[bool, Op] = {}
             for invoke, _ in part.invocations():
-                invocations.setdefault(_named_owner(invoke) is None, invoke)
+                invocations.setdefault(requested_owner(invoke) is None, invoke)
                 if len(invocations) == 2:
                     with_owner, without_owner = invocations[False], invocations[True]
                     raise BadOperation(
@@ -77,6 +145,14 @@ class Lock(Mutex):
                     )
         return parts
 
+    def for_file(self, history: History) -> Mutex:
+        """If the responses have fences, they are checked too."""
+        has_fences = any(fence_of(end) for _, end in self._operations(history))
+        if has_fences and not isinstance(self, FencedLock):
+            fenced = _ReentrantFencedLock if isinstance(self, ReentrantLock) else FencedLock
+            return fenced().for_file(history)
+        return super().for_file(history)
+
 
 class ReentrantLock(Lock):
     """acquire, release: the owner may acquire it again, and releases it as often."""
@@ -86,72 +162,149 @@ class ReentrantLock(Lock):
     def apply(self, state: Any, f: str, value: Any) -> tuple[Any, Any] | None:
         """The states are ``()`` and ``(owner, how often)``."""
         owner, times = state or (value, 0)
-        if owner != value or (f == "release" and not times):
+        if not _may_be_same(owner, value) or (f == "release" and not times):
             return None
         times += 1 if f == "acquire" else -1
-        return (owner, times) if times else (), ANY
+        return (value if owner is ANY else owner, times) if times else (), ANY
 
 
 class FencedLock(Lock):
     """acquire, release: one owner at a time, and each acquire returns a larger fence than those before.
 
-    The fence is the value of the completion, or its entry ``fence``, from 1; nil and 0 say nothing.
+    The fence is the value of the response, or its entry ``fence``, which a release may repeat.
     """
 
     name, family = "fenced-lock", None
-    initial: Any = (0,)
+    initial: Any = (-1,)
+    versions_all_calls = True
 
     def step(self, state: Any, action: Action) -> State | None:
-        """The states are ``(fence,)`` and ``(fence, owner)``; an unknown fence is the next one."""
+        """The states are ``(fence,)`` and ``(fence, owner)``; an unknown fence is at least the next."""
         f, owner, fence = action
-        last_fence = state[0]
+        last_fence, *holder = state
         if f == "release":
-            return (last_fence,) if state[1:] == (owner,) else None
+            if not holder or not _may_be_same(holder[0], owner):
+                return None
+            return (last_fence,) if fence is ANY else (fence,) if _fits(state, fence) else None
+        if holder:
+            return None
         if fence is ANY:
-            fence = last_fence + 1
-        return (fence, owner) if len(state) == 1 and fence >= last_fence + 1 else None
+            return max(last_fence + 1, 1), owner, _AT_LEAST
+        return (fence, owner) if fence > last_fence else None
 
     def action(self, invoke: Op, completion: Op | None) -> Action | None:
-        """The result of an acquire is its fence, ANY if that is unknown."""
+        """The result is the fence, ANY if that is unknown."""
         action = super().action(invoke, completion)
         if action is None or completion is None or completion.type != "ok":
             return action
-        fence = completion.value
-        if isinstance(fence, Mapping):
-            fence = fence.get("fence")
-        if invoke.f == "release" or not fence or fence == invoke.value:
-            return action
-        if not isinstance(fence, int):
-            raise BadOperation(
-                completion, f"the fence of an acquire is a whole number, not {fence!r}"
-            )
-        return (*action[:2], fence)
+        fence = fence_of(completion)
+        if fence is None and invoke.f == "release":
+            fence = fence_of(invoke)
+        elif fence is None and not isinstance(completion.value, dict):
+            if not is_acknowledgement(invoke, completion):
+                fence = completion.value
+            if fence is not None and type(fence) is not int:
+                raise unusable(
+                    completion, self.name, "the fence of an acquire is a whole number"
+                )
+        return action if fence is None else (*action[:2], fence)
+
+    def split(self, history: History) -> Mapping[Any, History]:
+        return super().split(with_fences_as_entries(history))
+
+    def observes(self, action: Action) -> bool:
+        """Without fences only ``lock`` can be checked."""
+        return action[2] is not ANY
+
+    def _check_bare_response(self, end: Op) -> None:
+        if end.f == "release":
+            raise unusable(end, self.name, 'write the fence of a release as {"fence": 1}')
+
+    def _check_fence(self, op: Op) -> None:
+        if fence_of(op) and (op.type, op.f) == ("invoke", "acquire"):
+            raise unusable(op, self.name, "the fence belongs in the response", "fence")
+
+
+class _ReentrantFencedLock(FencedLock):
+    """The owner may acquire it again, and gets the same fence or a larger one."""
+
+    name = "reentrant-lock"
+    initial: Any = ((-1,), 0)
+
+    def step(self, state: Any, action: Action) -> State | None:
+        """The states are those of a fenced lock, and how often it is held."""
+        lock, times = state
+        f, owner, fence = action
+        times_after = times + (1 if f == "acquire" else -1)
+        if not times or not times_after:
+            after = super().step(lock, action)
+            return None if after is None else (after, times_after)
+        if not _may_be_same(lock[1], owner):
+            return None
+        holder = owner if lock[1] is ANY else lock[1]
+        if fence is ANY:
+            exactness = lock[2:] if f == "release" else (_AT_LEAST,)
+            return (lock[0], holder, *exactness), times_after
+        return ((fence, holder), times_after) if fence >= lock[0] else None
 
 
 class Semaphore(Mutex):
-    """acquire, release: one permit each; the first state is the number of permits."""
+    """acquire, release: one permit, or the number given; the first state is the number of permits."""
 
     name, family = "semaphore", None
-    initial = None
+    initial: Any = None
 
     def __init__(self, *, initial: Any = None) -> None:
         SequentialObject.__init__(self, initial=initial)
 
     def init(self) -> State:
-        if not isinstance(self.initial, int) or self.initial < 1:
+        if type(self.initial) is not int or self.initial < 1:
+            given = "" if self.initial is None else f", not {excerpt(self.initial)}"
             raise RequestError(
-                "the first state of a semaphore is its number of permits: give --initial 2, or "
+                f"the first state of a semaphore is its number of permits{given}: give --initial 2, or "
                 "Semaphore(initial=2)"
             )
         return self.initial
 
     def apply(self, state: Any, f: str, value: Any) -> tuple[Any, Any] | None:
-        """The states are the numbers of free permits."""
-        free_permits = state - 1 if f == "acquire" else state + 1
+        """The states are the numbers of free permits; the value None is one permit."""
+        free_permits = state + (value or 1) * (-1 if f == "acquire" else 1)
         return (free_permits, ANY) if 0 <= free_permits <= self.initial else None
 
+    def action(self, invoke: Op, completion: Op | None) -> Action | None:
+        """A request that is text names the client, which does not matter."""
+        action = super().action(invoke, completion)
+        permits = entry(invoke, "permits")
+        if permits is None and not isinstance(invoke.value, str | dict):
+            permits = invoke.value
+        if permits is not None and (type(permits) is not int or permits < 1):
+            raise unusable(
+                invoke, self.name, 'it is a number of permits from 1, or a name such as "c1"'
+            )
+        if action is None:
+            return None
+        granted = entry(completion, "permits")
+        if completion is not None and granted not in (None, permits or 1):
+            raise unusable(
+                completion, self.name, f"its request is for {permits or 1}", "permits"
+            )
+        return invoke.f, None if permits == 1 else permits, ANY
 
-def _named_owner(invoke: Op) -> Any:
-    """The owner that an invocation names; None if it names nobody."""
-    value = invoke.value
-    return freeze(value.get("client") if isinstance(value, Mapping) else value)
+    def split(self, history: History) -> Mapping[Any, History]:
+        """Each key is a semaphore of its own.  The id of a request is not a number of permits."""
+        if has_request_ids(history):
+            ids = (op for op, _ in history.invocations() if not isinstance(op.value, dict))
+            history = with_replaced(history, {op.index: replace(op, value=None) for op in ids})
+        return super().split(history)
+
+    def _check_entries(self, op: Op) -> None:
+        self._check_fence(op)
+
+
+def _may_be_same(owner: Any, other: Any) -> bool:
+    return owner is ANY or other is ANY or bool(owner == other)
+
+
+def _fits(state: tuple[Any, ...], fence: int) -> bool:
+    """Whether the holder of a fenced lock may have this fence."""
+    return bool(fence >= state[0] if state[2:] else fence == state[0])

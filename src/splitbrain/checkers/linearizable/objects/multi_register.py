@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Any, Final
 
 from splitbrain.checkers.linearizable.model import Action, NilReads, State
-from splitbrain.checkers.linearizable.sequential_object import ANY, SequentialObject
-from splitbrain.errors import BadOperation, RequestError
-from splitbrain.history.history import Frozen, freeze
+from splitbrain.checkers.linearizable.objects.bundled import BundledObject
+from splitbrain.checkers.linearizable.responses import is_refusal, succeeded, unusable
+from splitbrain.checkers.linearizable.sequential_object import ANY
+from splitbrain.errors import BadOperation
+from splitbrain.history.history import History, freeze
 from splitbrain.history.op import Op
 
 __all__ = ["MultiRegister"]
@@ -15,11 +18,11 @@ __all__ = ["MultiRegister"]
 _KINDS: Final = {"r": "r", "read": "r", "w": "w", "write": "w"}
 
 
-class MultiRegister(SequentialObject):
+class MultiRegister(BundledObject):
     """txn: reads and writes of several registers at one moment, such as [["r", "x", 1], ["w", "y", 2]].
 
     Args:
-        initial: a map from register to value.
+        initial: a map from register to value.  The key "1" also sets register 1.
         nil_reads: what a read of None means: ``value``, nothing was written there; ``wildcard``, any
             value, as in Knossos's histories.
     """
@@ -32,13 +35,10 @@ class MultiRegister(SequentialObject):
         self._wildcard = nil_reads == "wildcard"
 
     def init(self) -> State:
-        values = freeze(self.initial or {})
-        if not isinstance(values, tuple) or values[:1] != (Frozen.MAP,):
-            raise RequestError(
-                f"the first state of {self.name} is a map from register to value, not "
-                f"{self.initial!r}"
-            )
-        return frozenset(values[1:])
+        values = {} if self.initial is None else self.initial
+        if not isinstance(values, Mapping):
+            raise self.bad_initial("a map from register to value")
+        return frozenset(self.as_value(list(values.items())))
 
     def step(self, state: Any, action: Action) -> State | None:
         """The states are sets of pairs, a register and its value."""
@@ -46,19 +46,29 @@ class MultiRegister(SequentialObject):
         for kind, register, value in action[1]:
             if kind == "w":
                 values[register] = value
-            elif value is not ANY and values.get(register) != value:
+            elif value is not ANY and value != values.get(
+                register, self._first_value(register)
+            ):
                 return None
         return frozenset(values.items())
+
+    def _first_value(self, register: Any) -> Any:
+        """The initial value of a numbered register, which JSON can only give under a text key."""
+        if not self.initial or type(register) is not int:
+            return None
+        return self.as_value(self.initial.get(str(register)))
 
     def action(self, invoke: Op, completion: Op | None) -> Action | None:
         """The micro-operations, with what was read."""
         action = super().action(invoke, completion)
         if action is None:
             return None
-        micros = _micros(invoke)
-        if completion is None or completion.type != "ok" or completion.value is None:
+        micros = self._micros(invoke)
+        if is_refusal(invoke, completion):
+            return None
+        if completion is None or completion.type != "ok" or _is_bare(completion):
             return "txn", tuple((f, x, ANY if f == "r" else v) for f, x, v in micros), ANY
-        completed_micros = _micros(completion)
+        completed_micros = self._micros(completion)
         if [micro[: 2 + (micro[0] == "w")] for micro in micros] != [
             micro[: 2 + (micro[0] == "w")] for micro in completed_micros
         ]:
@@ -75,14 +85,39 @@ class MultiRegister(SequentialObject):
             ANY,
         )
 
+    def observes(self, action: Action) -> bool:
+        return any(kind == "r" and value is not ANY for kind, _, value in action[1])
 
-def _micros(op: Op) -> tuple[tuple[str, Any, Any], ...]:
-    micros = freeze(op.value)
-    if not isinstance(micros, tuple) or not all(map(_is_micro, micros)):
-        raise BadOperation(
-            op, f'a txn is a list of ["r", register, value] and ["w", ...], not {op.value!r}'
-        )
-    return tuple((_KINDS[kind], register, value) for kind, register, value in micros)
+    def for_file(self, history: History) -> MultiRegister:
+        for invoke, end in succeeded(history):
+            if invoke.f != "txn" or end.value is False:
+                continue
+            requests = self._micros(invoke)
+            if _is_bare(end):
+                is_unknown = end.value is None and self._wildcard
+                if not is_unknown and any(kind == "r" for kind, _, _ in requests):
+                    raise unusable(end, self.name, "a txn returns its reads with their values")
+                continue
+            for (kind, _, value), result in zip(requests, self._micros(end), strict=False):
+                if kind == "r" and value and value != result[2]:
+                    raise unusable(
+                        invoke, self.name, "a read is requested with nil, or its result"
+                    )
+        return self
+
+    def _micros(self, op: Op) -> tuple[tuple[str, Any, Any], ...]:
+        micros = freeze(op.value)
+        if not isinstance(micros, tuple) or not all(map(_is_micro, micros)):
+            raise BadOperation(
+                op,
+                f'a txn is a list of ["r", register, value] and ["w", ...], not {op.value!r}',
+            )
+        return tuple((_KINDS[kind], *rest) for kind, *rest in self.as_value(op.value))
+
+
+def _is_bare(completion: Op) -> bool:
+    """Whether a response only acknowledges the txn."""
+    return completion.value is None or completion.value is True
 
 
 def _is_micro(micro: Any) -> bool:

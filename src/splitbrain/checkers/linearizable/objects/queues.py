@@ -1,27 +1,39 @@
 """Queues and a stack: elements go in, and come out by an order or none.
 
 A dequeue returns its element.  It found the queue empty if it returned nil, or failed with the error
-``empty``; so no element is nil.
+``empty``; so no element is nil.  An enqueue that returned false was refused.  A ``drain`` of a queue
+returns a list of elements, which it took one after another until the queue was empty.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_left
+from collections import Counter
+from collections.abc import Sequence
 from typing import Any
 
 from splitbrain.checkers.linearizable.model import Action, State
 from splitbrain.checkers.linearizable.objects import bag
 from splitbrain.checkers.linearizable.objects.bag import Bag
-from splitbrain.checkers.linearizable.sequential_object import ANY, SequentialObject
-from splitbrain.errors import BadOperation, RequestError
-from splitbrain.history.history import freeze
+from splitbrain.checkers.linearizable.objects.bundled import BundledObject
+from splitbrain.checkers.linearizable.responses import (
+    is_refusal,
+    require_acknowledgement,
+    require_no_argument,
+    succeeded,
+    unusable,
+)
+from splitbrain.checkers.linearizable.sequential_object import ANY
+from splitbrain.checkers.result_text import unknown_function
+from splitbrain.errors import BadOperation
+from splitbrain.history.history import History, freeze
 from splitbrain.history.op import Op
 
 __all__ = ["FifoQueue", "PriorityQueue", "Stack", "UnorderedQueue"]
 
 
-class FifoQueue(SequentialObject):
-    """enqueue, dequeue: the element that came first leaves first."""
+class FifoQueue(BundledObject):
+    """enqueue, dequeue, drain: the element that came first leaves first."""
 
     name = "fifo-queue"
     family: str | None = "queue"
@@ -33,11 +45,9 @@ class FifoQueue(SequentialObject):
 
     def first_elements(self) -> tuple[Any, ...]:
         """Those that the queue holds before any operation, as if enqueued in this order."""
-        elements = freeze(self.initial)
-        if not isinstance(elements, tuple):
-            raise RequestError(
-                f"the first state of {self.name} is a list of elements, not {self.initial!r}"
-            )
+        elements = self.initial_elements()
+        if None in elements:
+            raise self.bad_initial("a list of elements other than nil")
         return elements
 
     def apply(self, state: Any, f: str, value: Any) -> tuple[Any, Any]:
@@ -48,18 +58,57 @@ class FifoQueue(SequentialObject):
     def action(self, invoke: Op, completion: Op | None) -> Action | None:
         """See the table in :mod:`.objects`."""
         insert, remove = self.functions
+        if invoke.f not in self.functions:
+            known = (*self.functions, "drain") if remove == "dequeue" else self.functions
+            if invoke.f not in known or completion is not None:
+                raise unknown_function(invoke, f"model {self.name}", known)
+            return remove, None, ANY  # one step of a drain of unknown outcome
         action = super().action(invoke, completion)
         if invoke.f == remove:
             if action is None:
-                empty = ((completion and completion.error) or "").partition(":")[0] == "empty"
-                return (remove, None, None) if empty else None
+                return (remove, None, None) if _found_empty(completion) else None
             return remove, None, action[2]
         if invoke.value is None:
             raise BadOperation(
                 invoke,
                 f"{insert} without a value: a {remove} of nil would mean that it is empty",
             )
-        return None if action is None else (insert, action[1], ANY)
+        if action is None or is_refusal(invoke, completion):
+            return None
+        return insert, action[1], ANY
+
+    def drained(self, invoke: Op, completion: Op) -> list[Action]:
+        """The steps of a drain that are known.  One that did not succeed may list what it got."""
+        self.action(invoke, None)  # rejects the drain of a stack
+        elements = completion.value
+        if not isinstance(elements, list | tuple):
+            if completion.type == "ok" and elements is not None:
+                raise unusable(completion, self.name, "a drain returns a list of elements")
+            elements = ()
+        if any(element is None for element in elements):
+            raise unusable(completion, self.name, "no element of a queue is nil")
+        if completion.type == "ok" or (completion.type == "fail" and _found_empty(completion)):
+            elements = [*elements, None]
+        return [("dequeue", None, self.as_value(element)) for element in elements]
+
+    def left_over(self, actions: Sequence[Action]) -> int:
+        """The number of elements that may have been put in, and that no action returned."""
+        elements = Counter(freeze(self.first_elements()))
+        elements.update(element for _, element, _ in actions if element is not None)
+        elements.subtract(result for _, element, result in actions if element is None)
+        return sum((+elements).values())
+
+    def for_file(self, history: History) -> FifoQueue:
+        for invoke, end in succeeded(history):
+            if invoke.f == self.functions[0]:
+                require_acknowledgement(invoke, end, self.name)
+            elif invoke.f in (self.functions[1], "drain"):
+                require_no_argument(invoke, end, self.name)
+        return self
+
+
+def _found_empty(completion: Op | None) -> bool:
+    return ((completion and completion.error) or "").partition(":")[0] == "empty"
 
 
 class Stack(FifoQueue):
@@ -75,7 +124,7 @@ class Stack(FifoQueue):
 
 
 class UnorderedQueue(FifoQueue):
-    """enqueue, dequeue: elements leave in any order, each once."""
+    """enqueue, dequeue, drain: elements leave in any order, each once."""
 
     name, family = "unordered-queue", "unordered-queue"
 
@@ -96,13 +145,15 @@ class UnorderedQueue(FifoQueue):
 
 
 class PriorityQueue(FifoQueue):
-    """enqueue, dequeue: the least element leaves first, or of [priority, element] one of the least."""
+    """enqueue, dequeue, drain: the least element leaves first; one may be [priority, element]."""
 
     name, family = "priority-queue", None
 
     def init(self) -> State:
         state: State | None = ()
         for element in self.first_elements():
+            if type(_priority(element)) not in (int, float):
+                raise self.bad_initial("a list of numbers or of [number, element]")
             state = self.step(state, ("enqueue", element, ANY))
         assert state is not None
         return state
@@ -129,7 +180,7 @@ class PriorityQueue(FifoQueue):
         action = super().action(invoke, completion)
         if action is None or action[0] == "dequeue":
             return action
-        if not isinstance(_priority(action[1]), int | float):
+        if type(_priority(action[1])) not in (int, float):
             raise BadOperation(
                 invoke,
                 "an element of a priority-queue is a number or [number, element], not "

@@ -2,12 +2,20 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Any, Final
 
-from splitbrain.checkers.linearizable.model import Action, State
-from splitbrain.checkers.linearizable.sequential_object import ANY, SequentialObject
-from splitbrain.errors import BadOperation, RequestError
-from splitbrain.history.history import Frozen
+from splitbrain.checkers.linearizable.model import Action, NilReads, State
+from splitbrain.checkers.linearizable.objects.bundled import BundledObject
+from splitbrain.checkers.linearizable.responses import (
+    is_acknowledgement,
+    require_no_argument,
+    succeeded,
+    unusable,
+)
+from splitbrain.checkers.linearizable.sequential_object import ANY
+from splitbrain.errors import BadOperation
+from splitbrain.history.history import Frozen, History, freeze
 from splitbrain.history.op import Op
 
 __all__ = ["SequentialSet"]
@@ -15,24 +23,29 @@ __all__ = ["SequentialSet"]
 _BOOLEANS: Final = (Frozen.TRUE, Frozen.FALSE)
 
 
-class SequentialSet(SequentialObject):
+class SequentialSet(BundledObject):
     """add, remove, contains, read: each answer fits one order of all operations.
 
-    add and remove may return whether they changed the set; what else they return says nothing.
+    add and remove may return whether they changed the set.
+
+    Args:
+        initial: the elements before any operation.
+        nil_reads: what a read of None means: ``value``, the set is empty; ``wildcard``, any elements,
+            as in Knossos's histories.
     """
 
     name, family = "sequential-set", "set"
     functions = ("add", "remove", "contains", "read")
     observing = ("contains", "read")
     initial: Any = ()
+    _wildcard = False
+
+    def __init__(self, *, initial: Any = None, nil_reads: NilReads = "value") -> None:
+        super().__init__(initial=initial)
+        self._wildcard = nil_reads == "wildcard"
 
     def init(self) -> State:
-        elements = super().init()
-        if not isinstance(elements, tuple | frozenset):
-            raise RequestError(
-                f"the first state of {self.name} is a list of elements, not {self.initial!r}"
-            )
-        return frozenset(elements)
+        return frozenset(self.initial_elements())
 
     def apply(self, state: Any, f: str, value: Any) -> tuple[Any, Any]:
         if f == "add":
@@ -48,16 +61,32 @@ class SequentialSet(SequentialObject):
             return None
         f, element, result = action
         if f == "read":
-            if result is None:  # nobody knows what was read
-                return None
-            if not isinstance(result, tuple | frozenset):
-                raise BadOperation(
-                    completion or invoke, f"a read returns a list of elements, not {result!r}"
+            if result is None:
+                return None if self._wildcard else (f, None, frozenset())
+            is_map = completion is not None and isinstance(completion.value, Mapping)
+            if is_map or not isinstance(result, tuple | frozenset):
+                raise unusable(
+                    completion or invoke, self.name, "a read returns a list of elements"
                 )
             return f, None, frozenset(result)
-        if f == "contains" and result not in _BOOLEANS:
+        is_boolean = freeze(result) in _BOOLEANS
+        if f == "contains" and not is_boolean:
             raise BadOperation(
                 completion or invoke, f"contains returns true or false, not {result!r}"
             )
-        is_echo = f != "contains" and result == element
-        return f, element, result if result in _BOOLEANS and not is_echo else ANY
+        is_echo = f != "contains" and freeze(result) == freeze(element)
+        return f, element, result if is_boolean and not is_echo else ANY
+
+    def for_file(self, history: History) -> SequentialSet:
+        for invoke, end in succeeded(history):
+            if invoke.f in ("add", "remove") and not is_acknowledgement(invoke, end):
+                remedy = (
+                    "it must be nil, the element, or whether the set changed (true or false)"
+                )
+                raise unusable(end, self.name, remedy)
+            if invoke.f == "read":
+                require_no_argument(invoke, end, self.name)
+                elements = freeze(end.value) if isinstance(end.value, list) else ()
+                if len(set(elements)) < len(elements):
+                    raise unusable(end, self.name, "it has an element twice; use --model set")
+        return self

@@ -1,0 +1,262 @@
+"""Decides queues and stacks into which a few elements were put more than once, as a retry does.
+
+A *matching* says which put each take of a repeated element returned, and which puts no known take
+returned.  It makes all elements distinct, and the history is linearizable if and only if it is under
+some matching.
+
+A SAT solver proposes matchings.  If one fails, the engine for distinct elements finds the few pairs
+that are at fault, and the solver never proposes them together again.  This is sound because a
+linearization remains one when an element's put and take are removed: pairs that fail alone also fail
+in any company.  So independent retries add to the work instead of multiplying it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import combinations, zip_longest
+from typing import Any, Final, NamedTuple
+
+import msgspec
+from msgspec.structs import replace
+
+from splitbrain.checkers.budget import Budget
+from splitbrain.checkers.linearizable.distinct.contradictory import Contradictory, origin
+from splitbrain.checkers.linearizable.prepare import Call, Calls
+from splitbrain.checkers.linearizable.sequential_object import ANY
+from splitbrain.checkers.result_text import show
+
+PAIRS_MAX: Final = 400
+"""An element with more pairs of a put and a take is left to the general search."""
+CONFLICTS_MAX: Final = 20_000
+"""Bounds one call of the solver, which cannot be interrupted."""
+SPARSE_SHARE: Final = 3 / 4
+DENSE_SHARE: Final = 1 / 32
+"""Shares of the time if few, or most, calls are of repeated elements; the search gets the rest."""
+NAMED_MAX: Final = 3
+
+OrderOf = Callable[[Calls], list[Call] | None]
+
+
+class Undecided(Exception):
+    """The time or the steps were used up; the argument says which."""
+
+
+class _NoAnswer(Exception):
+    """The engine for distinct elements has no answer."""
+
+
+class _Copy(msgspec.Struct, frozen=True):
+    """One of several equal elements, identified by the number of its put."""
+
+    value: Any
+    put: int
+
+    def __str__(self) -> str:
+        return show(self.value)
+
+
+class _Pair(NamedTuple):
+    """A put and the take that returned its element, if a known one did."""
+
+    value: Any
+    calls: Sequence[Call]
+
+
+class _Repeated(NamedTuple):
+    puts: list[Call]
+    takes: list[Call]
+
+
+def repeated_order(
+    calls: Calls, order_of: OrderOf, budget: Budget, steps_max: int | None
+) -> list[Call] | None:
+    """A linearization; None if no element is repeated, or if another engine must decide.
+
+    Raises:
+        Contradictory: there is none.
+        Undecided: the budget or the steps were used up.
+    """
+    repeated = _repeated_elements(calls)
+    if not repeated:
+        return None
+    for value, element in repeated.items():
+        _check_count(value, element)
+    numbers = {
+        call.number for element in repeated.values() for side in element for call in side
+    }
+    share = SPARSE_SHARE if 2 * len(numbers) <= len(calls) else DENSE_SHARE
+    search = _Search(
+        [call for call in calls if call.number not in numbers],
+        order_of,
+        budget.part(budget.remaining_s() * (share if steps_max is None else 1 / 2)),
+        steps_max,
+    )
+    try:
+        if any(len(puts) * (len(takes) + 1) > PAIRS_MAX for puts, takes in repeated.values()):
+            order_of(search.others)  # a contradiction among the others still counts
+            return None
+        return search.run(repeated)
+    except _NoAnswer:
+        return None
+
+
+def _repeated_elements(calls: Calls) -> dict[Any, _Repeated]:
+    elements: dict[Any, _Repeated] = {}
+    for call in calls:
+        if call.action[1] is not None:
+            elements.setdefault(call.action[1], _Repeated([], [])).puts.append(call)
+    elements = {value: element for value, element in elements.items() if len(element.puts) > 1}
+    for call in calls:
+        if call.action[1] is None and call.action[2] in elements:
+            elements[call.action[2]].takes.append(call)
+    return elements
+
+
+def _check_count(value: Any, element: _Repeated) -> None:
+    """Check that an element was never taken more often than puts of it had begun."""
+    takes = sorted(element.takes, key=lambda call: call.end)
+    for count, take in enumerate(takes):
+        if count == len(element.puts) or take.end < element.puts[count].begin:
+            text = f"{show(value)} was taken {origin(take)}, before it was put in"
+            if count:
+                text = (
+                    f"{show(value)} was taken out {count + 1} times, last {origin(take)}, but by then "
+                    f"it had been put in at most {'once' if count == 1 else f'{count} times'}"
+                )
+            raise Contradictory(text, *element.puts[: count + 1], *takes[: count + 1])
+
+
+class _Search:
+    """Tries matchings together with ``others``, the calls that are not of repeated elements."""
+
+    def __init__(
+        self, others: list[Call], order_of: OrderOf, budget: Budget, steps_max: int | None
+    ) -> None:
+        self.others, self.order_of = others, order_of
+        self.other_by_number = {call.number: call for call in others}
+        self.unknown_takes = [call for call in others if call.action[1:] == (None, ANY)]
+        self.budget, self.steps_max, self.steps = budget, steps_max, 0
+        self.pairs: dict[int, _Pair] = {}
+        """By the solver's variable."""
+
+    def run(self, repeated: dict[Any, _Repeated]) -> list[Call]:
+        from pysat.solvers import Solver
+
+        failures: list[tuple[list[int], Contradictory]] = []
+        with Solver(name="glucose4") as solver:
+            likely: set[int] = set()
+            for value, element in repeated.items():
+                solver.append_formula(list(self._clauses(value, element, likely)))
+            solver.set_phases([n if n in likely else -n for n in self.pairs])
+            while True:
+                solver.conf_budget(CONFLICTS_MAX)
+                is_solved = solver.solve_limited()
+                if is_solved is None:
+                    raise _NoAnswer
+                if not is_solved:
+                    raise self._summary(failures, repeated)
+                matching = [literal for literal in solver.get_model() if literal > 0]
+                result = self._attempt(matching, self.others)
+                if not isinstance(result, Contradictory):
+                    return result
+                at_fault, contradiction = self._at_fault(matching, result)
+                if not at_fault:
+                    raise contradiction
+                failures.append((at_fault, contradiction))
+                solver.add_clause([-variable for variable in at_fault])
+
+    def _clauses(self, value: Any, element: _Repeated, likely: set[int]) -> Iterator[list[int]]:
+        """Each put and each take is in exactly one pair.  Adds the most likely pairs to ``likely``."""
+        puts, takes = element
+        certain_first = sorted(puts, key=lambda put: put.crashed)
+        returned = sorted(certain_first[: len(takes)], key=lambda put: put.number)
+        guess = {put.number: take for put, take in zip_longest(returned, takes)}
+        variables: dict[int, list[int]] = {call.number: [] for call in puts + takes}
+        for put in puts:
+            for take in [*(take for take in takes if put.begin < take.end), None]:
+                variable, copy = len(self.pairs) + 1, _Copy(value, put.number)
+                calls = [replace(put, action=(put.action[0], copy, ANY))]
+                if take is not None:
+                    calls.append(replace(take, action=(take.action[0], None, copy)))
+                self.pairs[variable] = _Pair(value, calls)
+                for call in calls:
+                    variables[call.number].append(variable)
+                if guess.get(put.number) is take:
+                    likely.add(variable)
+        for choices in variables.values():
+            yield choices
+            yield from ([-one, -other] for one, other in combinations(choices, 2))
+
+    def _attempt(
+        self, matching: Iterable[int], others: Iterable[Call]
+    ) -> list[Call] | Contradictory:
+        calls = [*others, *(call for n in matching for call in self.pairs[n].calls)]
+        why = self.budget.why()
+        if why is not None or (self.steps_max is not None and self.steps > self.steps_max):
+            raise Undecided(why or "steps")
+        self.steps += len(calls)
+        try:
+            order = self.order_of(sorted(calls, key=lambda call: call.number))
+        except Contradictory as contradiction:
+            return contradiction
+        if order is None:
+            raise _NoAnswer
+        return order
+
+    def _at_fault(
+        self, matching: list[int], contradiction: Contradictory
+    ) -> tuple[list[int], Contradictory]:
+        """A few pairs of a failed matching that fail without the other pairs, and why."""
+        blamed = {call.number for call in contradiction.calls}
+        suspects = [n for n in matching if self.pairs[n].calls[0].number in blamed]
+        few = (
+            blamed.union(call.number for call in self.unknown_takes)
+            & self.other_by_number.keys()
+        )
+        if isinstance(
+            self._attempt(suspects, map(self.other_by_number.__getitem__, few)), Contradictory
+        ):
+            return suspects, contradiction
+        # Elements that the contradiction does not name have used up the unknown takes.
+        candidates = suspects + [n for n in matching if n not in suspects]
+        at_fault: list[int] = []
+        while not isinstance(result := self._attempt(at_fault, self.others), Contradictory):
+            low, high = 0, len(candidates)
+            while high - low > 1:
+                middle = (low + high) // 2
+                shorter = self._attempt(at_fault + candidates[:middle], self.others)
+                low, high = (
+                    (low, middle) if isinstance(shorter, Contradictory) else (middle, high)
+                )
+            at_fault.append(candidates[low])
+            candidates = candidates[:low]
+        return at_fault, result
+
+    def _summary(
+        self,
+        failures: Sequence[tuple[list[int], Contradictory]],
+        repeated: dict[Any, _Repeated],
+    ) -> Contradictory:
+        """The contradiction that every matching fails.
+
+        Earlier failures may concern elements that have since found a matching.  Those that count are
+        connected with the last one by their elements.
+        """
+        values_of = [{self.pairs[n].value for n in at_fault} for at_fault, _ in failures]
+        values, size = set(values_of[-1]), 0
+        while size < len(values):
+            size = len(values)
+            values.update(*(other for other in values_of if other & values))
+        causes = [
+            cause
+            for (_, cause), other in zip(failures, values_of, strict=True)
+            if other & values
+        ]
+        names = [show(value) for value in repeated if value in values]
+        listed = ", ".join(names[:NAMED_MAX]) + ", ..." * (len(names) > NAMED_MAX)
+        return Contradictory(
+            f"{causes[0].reason}; {listed} {'was' if len(names) == 1 else 'were'} put in more than "
+            "once, but no other choice among the copies fits either",
+            *(call for cause in causes for call in cause.calls),
+            *(call for value in values for side in repeated[value] for call in side),
+        )
