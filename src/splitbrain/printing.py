@@ -295,6 +295,8 @@ def print_finished(finished: Finished) -> None:
         first, *others = finished.exceptions
         others_text = f", and {len(others)} more" if others else ""
         click.echo(f"error   uncaught {visible(shorten(first, _EXCEPTION_MAX))}{others_text}")
+    if finished.server:
+        click.echo(f"server  {visible(shorten(finished.server, _EXCEPTION_MAX))}")
     click.echo(f"run     {finished.directory}")
     click.echo(f"report  {finished.report}")
     if finished.verdict != "valid":
@@ -311,7 +313,7 @@ def run_row(finished: Finished) -> dict[str, Any]:
         seed=finished.spec.seed,
         seconds=finished.seconds,
     )
-    return {**row, "overlap": round(finished.overlap, 3)}
+    return {**row, "overlap": round(finished.overlap, 3), "server": finished.server}
 
 
 def tally(rows: list[dict[str, Any]], run_count: int) -> str:

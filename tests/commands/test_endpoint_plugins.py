@@ -1,5 +1,7 @@
 """A user's own system that runs already, with each vocabulary."""
 
+import json
+
 import pytest
 
 SHOP = """import threading
@@ -65,6 +67,9 @@ class Started(sb.ProgramSystem):
     def open_client(self, spec, address):
         return Client("shop.example:1", 1.0)
 
+    async def server_version(self, address):
+        return "Shop <b>1.2</b>"
+
     def program(self, spec, node, links):
         stand_in = (node.python, "-m", "splitbrain.skeletons.stand_in")
         return sb.Program(name="stand-in", argv=(*stand_in, node.address, node.data_dir))
@@ -74,9 +79,13 @@ SYSTEMS = {"started": Started}
 
 
 @pytest.mark.processes
-def test_a_transaction_client_needs_only_the_method_whole(invoke, tmp_path):
+def test_a_transaction_client_needs_only_whole_and_the_run_records_the_server(invoke, tmp_path):
     (tmp_path / "started.py").write_text(SHOP + STARTED)
     command = "run append --load started.py --system started --nodes 3 --concurrency 2"
     result = invoke(*command.split(), "--time-limit", 1)
     assert result.exit_code == 0, result.output
     assert "AttributeError" not in result.output
+    assert "\nserver  Shop <b>1.2</b>\n" in result.output
+    run = tmp_path / "store" / "latest"
+    assert json.loads((run / "result.json").read_text())["server"] == "Shop <b>1.2</b>"
+    assert "Shop &lt;b&gt;1.2" in (run / "report.html").read_text()

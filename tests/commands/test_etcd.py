@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import shutil
 import subprocess
 
@@ -30,6 +31,7 @@ def test_transactions_are_strictly_serializable_under_kill_and_pause(tool):
     result = json.loads(completed.stdout)
     assert (completed.returncode, result["verdict"]) == (0, "valid"), result["summary"]
     assert result["checkers"]["isolation"]["stats"]["level"] == "strong-serializable"
+    assert re.fullmatch(r"etcd 3\.\d+\.\d+", result["server"])
     assert tool.labelled() == []
 
 

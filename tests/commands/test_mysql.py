@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import json
 import os
+import re
 import signal
 import socket
 import subprocess
@@ -158,6 +159,7 @@ def test_a_server_of_our_own_is_valid_under_kill_and_pause(tool: Any) -> None:
     )  # fmt: skip
     assert result["verdict"] == "valid", result["summary"]
     assert result["checkers"]["linearizable"]["verdict"] == "valid"
+    assert re.fullmatch(r"MariaDB \d+\.\d+\.\d+", result["server"])
     assert tool.labelled() == []
 
 

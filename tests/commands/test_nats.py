@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 
 import pytest
 
@@ -34,6 +35,7 @@ def test_only_messages_in_memory_are_lost(tool, storage, nodes, verdict):
     )  # fmt: skip
     result = json.loads(completed.stdout)
     assert result["verdict"] == verdict, result["summary"]
+    assert re.fullmatch(r"NATS \d+\.\d+\.\d+", result["server"])
     assert tool.labelled() == []
 
 

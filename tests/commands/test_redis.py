@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import json
+import re
 import shutil
 import socket
 from collections.abc import Iterator
@@ -36,6 +37,7 @@ def test_a_primary_that_was_cut_off_loses_what_it_acknowledges(tool: Any) -> Non
         timeout_s=100,
     )  # fmt: skip
     assert completed.returncode == 1, completed.stdout + completed.stderr
+    assert re.search(r"^server  (Redis|Valkey) \d+\.\d+\.\d+$", completed.stdout, re.MULTILINE)
     (why,) = (line for line in completed.stdout.splitlines() if line.startswith("why "))
     assert "acknowledges a write before its replicas have it" in why
     assert "(min-replicas-to-write=0); n1 led, then n" in why

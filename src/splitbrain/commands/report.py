@@ -37,6 +37,7 @@ def write_run_report(run: StoredRun, result: Result, parts: Parts, path: Path) -
         legend={name: family.legend for name, family in schedulable().items()},
         facts={
             **_facts(parts, run.path),
+            "server": run.server,
             **_ci_facts(run),
             "cause": cause_of(run, result, parts),
         },

@@ -64,6 +64,7 @@ class Finished(msgspec.Struct, frozen=True, kw_only=True):
         sentence: the verdict in a sentence.
         again: the command that runs it again.
         cause: the system's own explanation of the first anomaly; usually empty.
+        server: the name and version of the tested servers.
         interrupted: a signal ended it early.
         overlap: the share of the main phase in which two faults or more were open at once.
         exceptions: uncaught ones of clients, faults and background tasks; the verdict ignores them.
@@ -77,6 +78,7 @@ class Finished(msgspec.Struct, frozen=True, kw_only=True):
     seconds: float
     again: str
     cause: str = ""
+    server: str = ""
     interrupted: bool = False
     overlap: float = 0.0
     exceptions: tuple[str, ...] = ()
@@ -304,6 +306,7 @@ def _finish(judgement: _Judgement, outcome: RunOutcome) -> Finished:
         seconds=outcome.seconds,
         again=rerun_command(run.spec, parts.system, run.path),
         cause=cause_of(run, result, parts),
+        server=run.server,
         interrupted=outcome.status == "interrupted",
         overlap=overlap(fault_bands(run.history), marks["main"], marks["heal"])
         if is_complete

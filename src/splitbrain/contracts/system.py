@@ -62,10 +62,14 @@ class Bug(msgspec.Struct, frozen=True, kw_only=True):
 class RunningSystem(Protocol):
     """A system that has been started on a testbed.
 
-    It may have three more attributes.  ``events()`` is called at the end, and returns what the system
-    has counted, such as requests.  ``settings()`` is called once, after ``ready``; it asks the servers
-    for the settings that can explain an anomaly, and the result is stored with the run.  ``awaited``
-    names what ``ready`` waits for.
+    It may have four more attributes:
+
+    - ``events()`` is called at the end, and returns what the system has counted, such as requests.
+    - ``settings()`` is called once, after ``ready``.  It queries the servers for the settings that can
+      explain an anomaly, and the result is stored with the run.
+    - ``server_versions()`` is called at the same time.  It returns the name and version of each server,
+      such as ``["MariaDB 10.11.6"]``, which the run prints and records.
+    - ``awaited`` names what ``ready`` waits for.
     """
 
     async def ready(self) -> None:

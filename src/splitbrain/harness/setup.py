@@ -144,11 +144,21 @@ class Setup:
                 await _until_stop(self.running.ready(), stop)
         except TimeoutError as exc:
             raise self._not_ready_error(ready_s) from exc
+        await self._record_server()
         await self._record_settings()
         if getattr(test.system, "asked_who_leads", False):
             self._leader_watcher = asyncio.create_task(
                 watch_leaders(self.running, self.testbed.time_ns, self._recorder.event)
             )
+
+    async def _record_server(self) -> None:
+        """Record the name and version of the servers, each distinct one once."""
+        query = getattr(self.running, "server_versions", None)
+        versions = None if query is None else await self._try_step("server versions", query)
+        names = dict.fromkeys(" ".join(str(text).split()) for text in versions or () if text)
+        text = ", ".join(names) or f"{self.test.spec.system} (version unknown)"
+        time_ns = self.testbed.time_ns()
+        self._recorder.event({"time_ns": time_ns, "node": None, "kind": "server", "text": text})
 
     async def _record_settings(self) -> None:
         """Record the servers' own settings, for the explanation of a verdict."""

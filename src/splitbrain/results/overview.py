@@ -23,4 +23,4 @@ def with_overview(result: Result, run: StoredRun) -> RunResult:
     with suppress(Exception):
         figures = figures_of(measure(run.history, run.events))
     sentence = verdict_sentence(result, run.history, run.spec, run.faults)
-    return with_fields(result, sentence=sentence, figures=figures)
+    return with_fields(result, sentence=sentence, server=run.server, figures=figures)

@@ -41,6 +41,7 @@ class RunResult(Result, frozen=True, kw_only=True):
         regions: of such a run: where replicas were, region by region.
         tried_faults: of a simulated run that is invalid: faults without which it was repeated.
         sentence: the verdict in a sentence, as it was printed.
+        server: the name and version of the tested servers, such as ``MariaDB 10.11.6``.
         figures: of the main phase, by name, such as ``throughput`` (successful operations per
             second), ``p50-ms`` and ``p99-ms`` (their latency).
     """
@@ -49,6 +50,7 @@ class RunResult(Result, frozen=True, kw_only=True):
     regions: tuple[Region, ...] = ()
     tried_faults: tuple[TriedFault, ...] = ()
     sentence: str = ""
+    server: str = ""
     figures: Mapping[str, float] = {}
 
 

@@ -66,6 +66,12 @@ class StoredRun(msgspec.Struct, frozen=True, kw_only=True):
     ci: CiJob | None = None
 
     @property
+    def server(self) -> str:
+        """The name and version of the tested servers; empty if the run did not record them."""
+        texts = (event.get("text") for event in self.events if _is_server_event(event))
+        return str(next(texts, ""))
+
+    @property
     def operations(self) -> int:
         """How many client operations were invoked."""
         return sum(1 for op in self.history if op.type == "invoke" and op.process != NEMESIS)
@@ -269,6 +275,10 @@ def write_result(directory: Path, result: Result) -> None:
 
 def is_run(path: Path) -> bool:
     return (path / "spec.json").is_file()
+
+
+def _is_server_event(event: Mapping[str, Any]) -> bool:
+    return event.get("kind") == "server" and event.get("node") is None
 
 
 def read_run(path: Path) -> StoredRun:

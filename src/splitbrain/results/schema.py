@@ -77,6 +77,7 @@ class VerdictOutput(msgspec.Struct, frozen=True, kw_only=True):
         checkers: each checker's answer, by name.
         faults: for each kind of fault, how often it was applied, shown effective, masked.
         overlap: for ``run``: the share of the time in which two faults or more were open at once.
+        server: for ``run``: the name and version of the tested servers.
         tried_faults: of an invalid run in simulation: faults without which it was repeated.
         path: for ``check``: the path that was checked.
         notes: for ``check``: what was left out, or assumed where the file does not say.
@@ -96,6 +97,7 @@ class VerdictOutput(msgspec.Struct, frozen=True, kw_only=True):
     checkers: Mapping[str, Result]
     faults: Mapping[str, Any]
     overlap: float | msgspec.UnsetType = msgspec.UNSET
+    server: str | msgspec.UnsetType = msgspec.UNSET
     tried_faults: tuple[TriedFault, ...] | msgspec.UnsetType = msgspec.UNSET
     path: str | msgspec.UnsetType = msgspec.UNSET
     notes: tuple[str, ...] | msgspec.UnsetType = msgspec.UNSET

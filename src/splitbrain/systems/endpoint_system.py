@@ -29,7 +29,7 @@ from splitbrain.systems import endpoints
 from splitbrain.systems.endpoints import Endpoint
 from splitbrain.systems.existing_system import ExistingSystem, refuse_faults
 from splitbrain.systems.optimistic import WholeTransactions
-from splitbrain.systems.program import Prefixed, ProgramSystem, session_of
+from splitbrain.systems.program import Prefixed, ProgramSystem, server_versions_at, session_of
 
 __all__ = ["EndpointSystem", "TrackedSystem", "Visited", "addresses_of"]
 
@@ -75,7 +75,7 @@ class EndpointSystem(ProgramSystem):
         def connect(address: str) -> Awaitable[Any]:
             return session_of(functools.partial(self.open_client, spec, address))
 
-        return TrackedSystem(spec, connect)
+        return TrackedSystem(spec, connect, self)
 
 
 class TrackedSystem(ExistingSystem):
@@ -86,9 +86,16 @@ class TrackedSystem(ExistingSystem):
     Args:
         spec: the test.
         connect: opens a session of the test's vocabulary with an address.
+        system: reports the servers' versions.
     """
 
-    def __init__(self, spec: TestSpec, connect: Callable[[str], Awaitable[Any]]) -> None:
+    def __init__(
+        self,
+        spec: TestSpec,
+        connect: Callable[[str], Awaitable[Any]],
+        system: ProgramSystem | None = None,
+    ) -> None:
+        self._system = system
         self.changed: set[str] = set()
         self._vocabulary = spec.vocabulary
 
@@ -114,6 +121,10 @@ class TrackedSystem(ExistingSystem):
                 await Prefixed(await self._connect(endpoint), "").close()
             except (Definite, Undetermined, OSError) as error:
                 raise HostError(f"{endpoint.address} does not serve: {error}") from error
+
+    async def server_versions(self) -> Sequence[str]:
+        addresses = (endpoint.url for endpoint in self.endpoints.values())
+        return await server_versions_at(self._system, addresses) if self._system else ()
 
     async def txn(self, node: str) -> Any:
         session = await self._connect(self.endpoints[node])

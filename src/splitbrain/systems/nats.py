@@ -191,5 +191,14 @@ class Nats(ProgramSystem):
                 await connection.jetstream(timeout=1).account_info()
         return True
 
+    async def server_version(self, address: str) -> str:
+        """The version in the INFO message with which a server greets each connection."""
+        reader, writer = await asyncio.open_connection(*address.rsplit(":", 1))
+        try:
+            version = re.search(rb'"version":"([^"]+)"', await reader.readline())
+        finally:
+            writer.close()
+        return f"NATS {version[1].decode()}" if version else ""
+
 
 SYSTEMS = {"nats": Nats}

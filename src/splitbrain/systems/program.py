@@ -49,7 +49,7 @@ import functools
 import importlib
 import inspect
 import threading
-from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import Future
 from queue import SimpleQueue
 from typing import Any, Final, TypeVar
@@ -147,6 +147,10 @@ class ProgramSystem(System):
     async def leads(self, address: str) -> bool:
         """Whether the node behind ``address`` leads now, for faults that aim at the leader."""
         return False
+
+    async def server_version(self, address: str) -> str:
+        """The name and version of the server at ``address``, such as "MyStore 1.2"; "" if unknown."""
+        return ""
 
     async def primaries(self, spec: TestSpec, testbed: Testbed) -> Sequence[str]:
         """The nodes that lead now, the latest first: by default those for which ``leads`` is true."""
@@ -372,6 +376,12 @@ class Running:
     async def primaries(self) -> Sequence[str]:
         return await self._system.primaries(self._spec, self._testbed)
 
+    async def server_versions(self) -> Sequence[str]:
+        return await server_versions_at(self._system, self._server_addresses())
+
+    def _server_addresses(self) -> Iterable[str]:
+        return map(self._testbed.client_address, self._testbed.nodes)
+
     async def kv(self, node: str) -> Any:
         return await self._session_at("kv", node)
 
@@ -403,6 +413,12 @@ class Running:
 
     async def stop(self) -> None:
         await asyncio.gather(*(node.stop() for node in self._testbed.nodes.values()))
+
+
+async def server_versions_at(system: ProgramSystem, addresses: Iterable[str]) -> list[str]:
+    """The versions that ``ProgramSystem.server_version`` reports for these addresses."""
+    versions = [await system.server_version(address) for address in dict.fromkeys(addresses)]
+    return [version for version in versions if version]
 
 
 async def session_of(make: Callable[[], Any]) -> Any:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+import re
 from collections.abc import Mapping
 from typing import Any, Final
 
@@ -113,6 +114,10 @@ class ZooKeeper(ProgramSystem):
 
     async def serves(self, address: str) -> bool:
         return b"Mode: " in await _server_status(address)
+
+    async def server_version(self, address: str) -> str:
+        version = re.search(rb"version: ([\d.]+)", await _server_status(address))
+        return f"ZooKeeper {version[1].decode()}" if version else ""
 
     async def leads(self, address: str) -> bool:
         return b"Mode: leader" in await _server_status(address)

@@ -215,7 +215,7 @@ class _Reader:
         for txn, key, elements in zip(
             appends.read_by, appends.read_key, self._reads, strict=True
         ):
-            if any(type(element) in (list, dict) for element in elements):
+            if any(isinstance(element, list | dict) for element in elements):
                 raise NoTransactions(
                     f"a read of key {shown(key)} holds something that is neither number nor text",
                     self._history.at(appends.transactions[txn].end),

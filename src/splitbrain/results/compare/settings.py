@@ -22,6 +22,9 @@ _IMPLIED_SETTINGS: Final = frozenset({"format", "timestamps", "vocabulary"})
 def setting_differences(first: StoredRun, second: StoredRun) -> tuple[SettingDifference, ...]:
     """The differences: settings, options, then what the system reported about itself."""
     first_settings, second_settings = _settings(first), _settings(second)
+    if first.server and second.server:
+        first_settings = {**first_settings, "server": first.server}
+        second_settings = {**second_settings, "server": second.server}
     if first.spec.system == second.spec.system:
         first_settings, second_settings = (
             {**first_settings, **_reported(first)},

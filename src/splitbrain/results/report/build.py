@@ -38,7 +38,7 @@ _STYLES = ("report.css", "cards.css", "transactions.css")
 _SCRIPTS = (
     "data.js", "view.js", "charts.js", "timeline.js", "operations.js", "anomalies.js", "page.js",
 )  # fmt: skip
-_SHOWN_FACTS = ("cause", "command", "commands", "outside", "run", "times", "version")
+_SHOWN_FACTS = ("cause", "command", "commands", "outside", "run", "server", "times", "version")
 _LISTED_MAX = 500
 _LINE_MAX = 300
 
@@ -126,7 +126,10 @@ def _context(page: Page) -> dict[str, Any]:
         "headline": cut(sentence[:1].upper() + sentence[1:], VALUE_MAX),
         "title": shorten_clauses(f"{result.verdict.upper()}: {sentence}", _LINE_MAX),
         "spec": data.spec,
-        **{name: str(facts.get(name) or "") for name in ("version", "cause", "run", "commit")},
+        **{
+            name: str(facts.get(name) or "")
+            for name in ("version", "cause", "run", "commit", "server")
+        },
         "numbers": {"all": len(page.frame), **dict(zip(OUTCOMES, outcome_counts, strict=True))},
         "length": span(page.horizon_ns) if page.horizon_ns > 0 and not page.timeless else "",
         "timeless": page.timeless,

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 import splitbrain.systems.etcd.etcd_pb2 as pb
@@ -43,13 +43,19 @@ class Sessions:
 
     async def settings(self) -> Mapping[str, str]:
         """The oldest version among the members."""
+        return {"version": min(await self._versions(), key=numbers_of)}
+
+    async def server_versions(self) -> Sequence[str]:
+        return [f"etcd {version}" for version in await self._versions()]
+
+    async def _versions(self) -> list[str]:
         members = {node: self.member(node) for node in self.test.nodes}
         try:
             statuses = [await status_of(member, node) for node, member in members.items()]
         finally:
             for member in members.values():
                 await member.close()
-        return {"version": min((status.version for status in statuses), key=numbers_of)}
+        return [status.version for status in statuses]
 
     async def kv(self, node: str) -> Any:
         session = KvSession(self.member(node), serializable=serializable_reads(self.test))

@@ -7,6 +7,7 @@ system.
 from __future__ import annotations
 
 import asyncio
+import hashlib
 import json
 import os
 import shlex
@@ -168,6 +169,12 @@ class Maelstrom(ProgramSystem):
         return _Running(self, spec, testbed, switchboard)
 
 
+def _hash_of_files(argv: Sequence[str]) -> str:
+    contents = [Path(argument).read_bytes() for argument in argv if os.path.isfile(argument)]
+    digest = hashlib.sha256(b"".join(contents)).hexdigest()
+    return f"sha256 {digest[:12]}" if contents else "version unknown"
+
+
 class _Running(Running):
     """All sessions use the switchboard."""
 
@@ -191,6 +198,11 @@ class _Running(Running):
                 ready_task.cancel()
         if self._spec.vocabulary != "rpc" and self._spec.workload != "unique-ids":
             await self._await_service()
+
+    async def server_versions(self) -> Sequence[str]:
+        """The command, and a hash of the files that it names, as the protocol has no versions."""
+        version = await asyncio.to_thread(_hash_of_files, program_of(self._spec))
+        return [f"{self._spec.options['program']} ({version})"]
 
     async def _await_service(self) -> None:
         """Read until the reply is not error 11 (unavailable), for instance until there is a leader."""

@@ -10,6 +10,7 @@ from typing import Any
 
 import msgspec
 
+import splitbrain
 from splitbrain.checkers.transactions.evidence import Part
 from splitbrain.cluster.bugs import with_bugs
 from splitbrain.cluster.client.backoff import RetriesExhausted
@@ -131,6 +132,9 @@ class RunningMinitikv:
             self._get_garbage_collector().start()
         if self._retention is not None:
             self._retention.start()
+
+    async def server_versions(self) -> Sequence[str]:
+        return [f"minitikv {splitbrain.__version__}"]
 
     async def _wait_for_leader(self) -> None:
         config = self._config

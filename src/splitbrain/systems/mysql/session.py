@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import functools
+import re
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Final, TypeVar
@@ -25,6 +26,22 @@ T = TypeVar("T")
 _COLUMNS: Final = "(k VARBINARY(255) PRIMARY KEY, v LONGBLOB NOT NULL)"
 """Bytes, because comparisons of text ignore case and trailing blanks."""
 
+
+def _server_name(version: str) -> str:
+    """The product and its version.  Compatible servers put their own name after a MySQL version.
+
+    >>> [_server_name(text) for text in ("10.11.6-MariaDB-0+deb12u1", "8.0.11-TiDB-v7.5.0", "8.4.2")]
+    ['MariaDB 10.11.6', 'TiDB 7.5.0', 'MySQL 8.4.2']
+    """
+    if match := re.search(r"([\d.]+)-MariaDB", version):
+        return f"MariaDB {match[1]}"
+    if match := re.search(r"-(TiDB|OceanBase\w*)-v([\d.]+)", version):
+        return f"{match[1]} {match[2]}"
+    if version.endswith("-splitbrain"):
+        return f"minitikv (as MySQL {version.partition('-')[0]})"
+    return f"MySQL {version}"
+
+
 DIALECT: Final = Dialect(
     system="MySQL",
     rights="it takes no writes, or its user lacks GRANT CREATE, DROP, SELECT, INSERT, UPDATE, DELETE",
@@ -34,6 +51,7 @@ DIALECT: Final = Dialect(
     put="INSERT INTO KV (k, v) VALUES (%s, %s) ON DUPLICATE KEY UPDATE v = VALUES(v)",
     append="INSERT INTO KV (k, v) VALUES (%s, %s) ON DUPLICATE KEY UPDATE "
     "v = CONCAT(SUBSTRING(v, 1, LENGTH(v) - 1), %s)",
+    server_name=_server_name,
     settings="SHOW VARIABLES WHERE variable_name IN ('version', 'innodb_flush_log_at_trx_commit', "
     "'innodb_snapshot_isolation', 'log_bin', 'read_only', 'sync_binlog', 'wsrep_on', "
     "'wsrep_sync_wait')",

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
 import aiormq
@@ -96,6 +96,9 @@ class Cluster(Running):
     def _refuse(self, node: str, version: Version) -> None:
         refuse_version(node, version, values_of(OPTIONS, self._spec.options), started=True)
 
+    async def server_versions(self) -> Sequence[str]:
+        return await _versions_of(map(self._broker_at, self._testbed.nodes), self._ledger)
+
     async def settings(self) -> Mapping[str, str]:
         """The settings of the first node; all nodes have the same."""
         node = next(iter(self._testbed.nodes.values()))
@@ -160,6 +163,9 @@ class ExistingBrokers(ExistingSystem):
         self._options = values_of(OPTIONS, spec.options)
         self._brokers = {endpoint.url: _broker_of(endpoint, broker) for endpoint in endpoints}
 
+    async def server_versions(self) -> Sequence[str]:
+        return await _versions_of(self._brokers.values(), self._ledger)
+
     async def ready(self) -> None:
         """Read from a queue at every broker.
 
@@ -207,6 +213,16 @@ class ExistingBrokers(ExistingSystem):
 
 GivenBrokers = ExistingBrokers
 """Its former name, which programs import."""
+
+
+async def _versions_of(brokers: Iterable[Broker], ledger: Ledger) -> list[str]:
+    versions = []
+    for broker in brokers:
+        session = await Session([broker], ledger).open()
+        await session.close()
+        if session.release:
+            versions.append(f"RabbitMQ {session.release}")
+    return versions
 
 
 def _broker_of(endpoint: Endpoint, broker: Broker) -> Broker:

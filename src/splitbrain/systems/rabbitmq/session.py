@@ -18,7 +18,7 @@ from splitbrain.contracts.workload import Taken
 from splitbrain.errors import Definite, Undecodable, Undetermined
 from splitbrain.systems.rabbitmq.ledger import Ledger
 from splitbrain.systems.rabbitmq.outcome import outcome
-from splitbrain.systems.rabbitmq.settings import Version, version_of
+from splitbrain.systems.rabbitmq.settings import Version, release_of, version_of
 from splitbrain.systems.values import decoded, encoded
 
 __all__ = ["HEARTBEAT_S", "Broker", "Session"]
@@ -88,9 +88,11 @@ class Session:
 
     Attributes:
         version: of the current broker; empty if it is unknown.
+        release: its full version, such as "3.10.8".
     """
 
     version: Version = ()
+    release: str = ""
 
     def __init__(
         self,
@@ -140,6 +142,7 @@ class Session:
             async with asyncio.timeout(broker.timeout_s):
                 await connection.connect()
                 self.version = version_of(connection.server_properties)
+                self.release = release_of(connection.server_properties)
                 return await connection.channel()
         except BaseException:
             self._transport.drop()

@@ -12,7 +12,14 @@ from typing import Any, Final
 from splitbrain.contracts.testbed import Node
 from splitbrain.errors import HostError
 
-__all__ = ["Version", "logged_version", "refuse_version", "settings_of", "version_of"]
+__all__ = [
+    "Version",
+    "logged_version",
+    "refuse_version",
+    "release_of",
+    "settings_of",
+    "version_of",
+]
 
 Version = tuple[int, ...]
 
@@ -36,14 +43,19 @@ halt().
 """
 
 
+def release_of(properties: Mapping[str, Any]) -> str:
+    """The full version in the server properties of a login; empty if there is none."""
+    version = properties.get("version", "")
+    return version.decode() if isinstance(version, bytes) else str(version)
+
+
 def version_of(properties: Mapping[str, Any]) -> Version:
     """The version in the server properties of a login; empty if there is none.
 
     >>> version_of({"product": "RabbitMQ", "version": "4.1.0-rc.1"})
     (4, 1)
     """
-    version = properties.get("version", "")
-    text = version.decode() if isinstance(version, bytes) else str(version)
+    text = release_of(properties)
     numbers = text.split(".")[:2]
     return tuple(map(int, numbers)) if all(number.isdecimal() for number in numbers) else ()
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Final
 
@@ -13,7 +13,7 @@ from splitbrain.systems.endpoints import Endpoint, endpoints_of, secret_of, tls_
 from splitbrain.systems.existing_system import ExistingSystem
 from splitbrain.systems.redis.line import Line, connected
 from splitbrain.systems.redis.session import KvSession
-from splitbrain.systems.redis.settings import settings_of
+from splitbrain.systems.redis.settings import server_name, settings_of
 from splitbrain.systems.redis.transactions import TxnSession
 
 __all__ = ["Servers", "servers_of"]
@@ -75,6 +75,17 @@ class Servers(ExistingSystem):
                     f"--endpoints: {first.address} does not show a write to {endpoint.address}; "
                     "give addresses of one database"
                 )
+
+    async def server_versions(self) -> Sequence[str]:
+        versions = []
+        for endpoint in {each.url: each for each in self.endpoints.values()}.values():
+            line = self._line(endpoint)
+            try:
+                [reply] = await line.ask_all([("INFO", "server")])
+            finally:
+                await line.close()
+            versions.append(server_name(reply) if isinstance(reply, bytes) else "")
+        return versions
 
     async def settings(self) -> Mapping[str, str]:
         """The settings of the first server; all belong to one database."""

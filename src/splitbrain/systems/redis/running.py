@@ -19,7 +19,7 @@ from splitbrain.systems.redis.guide import Guide
 from splitbrain.systems.redis.line import Line, connected
 from splitbrain.systems.redis.node import PRIMARY
 from splitbrain.systems.redis.session import KvSession
-from splitbrain.systems.redis.settings import info_of, settings_of
+from splitbrain.systems.redis.settings import info_of, server_name, settings_of
 from splitbrain.systems.redis.transactions import TxnSession
 
 __all__ = ["Started", "latest_first"]
@@ -88,6 +88,10 @@ class Started(Running):
     async def _replication(self, node: str) -> Mapping[str, str]:
         """The server's replication status; empty if it does not answer."""
         return info_of(await self._query(node, "INFO", "replication") or b"")
+
+    async def server_versions(self) -> Sequence[str]:
+        replies = [await self._query(node, "INFO", "server") for node in self._testbed.nodes]
+        return [server_name(reply or b"") for reply in replies]
 
     async def settings(self) -> Mapping[str, str]:
         """The settings of the primary."""

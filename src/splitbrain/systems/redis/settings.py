@@ -9,7 +9,7 @@ from redis.exceptions import ResponseError
 
 from splitbrain.systems.redis.line import Line
 
-__all__ = ["info_of", "settings_of"]
+__all__ = ["info_of", "server_name", "settings_of"]
 
 _SETTING_NAMES: Final = (
     "appendonly",
@@ -30,6 +30,19 @@ def info_of(reply: bytes) -> Mapping[str, str]:
     """
     lines = reply.decode().splitlines()
     return dict(line.split(":", 1) for line in lines if ":" in line)
+
+
+def server_name(reply: bytes) -> str:
+    r"""The product and version in a reply to INFO SERVER.  Valkey also reports a Redis version.
+
+    >>> server_name(b"redis_version:7.2.4\r\nserver_name:valkey\r\nvalkey_version:8.1.3\r\n")
+    'Valkey 8.1.3'
+    """
+    info = info_of(reply)
+    for product in ("Valkey", "Dragonfly", "Redis"):
+        if version := info.get(f"{product.lower()}_version"):
+            return f"{product} {version}"
+    return ""
 
 
 async def settings_of(line: Line) -> Mapping[str, str]:

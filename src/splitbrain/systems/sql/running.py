@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import secrets
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from functools import partial
 from typing import Final
 
@@ -117,6 +117,26 @@ class _Running(program.Running):
             finally:
                 await connection.close()
         return {name: "|".join(node_values) for name, node_values in values.items()}
+
+    def _server_addresses(self) -> Iterable[str]:
+        return self._addresses.values()
+
+    async def server_versions(self) -> Sequence[str]:
+        """The versions that the system's class reports, or else those that the dialect selects."""
+        versions, dialect = list(await super().server_versions()), self._table.dialect
+        if versions or not dialect.version:
+            return versions
+        for node in {address: node for node, address in self._addresses.items()}.values():
+            connection = await self._connect_to_node(node)
+            try:
+                text = str((await connection.ask(dialect.version)).rows[0][0])
+            finally:
+                await connection.close()
+            if dialect.server_name is not None:
+                versions.append(dialect.server_name(text))
+            else:
+                versions.append(f"{dialect.system} {text}" if text[:1].isdigit() else text)
+        return versions
 
     async def primaries(self) -> Sequence[str]:
         """A single server is the primary; among several existing ones it is unknown."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any, Final
 
 import msgspec
@@ -28,6 +29,9 @@ class Dialect(msgspec.Struct, frozen=True, kw_only=True):
         put: sets (k, v).
         append: to a JSON list: (k, the list if there is none yet, else the new end of the list).
         settings: selects names and values of the server settings that can explain an anomaly.
+        version: selects the server's version as one text.
+        server_name: turns that text into the server's name and version; None: the name is ``system``,
+            unless the text begins with a name.
     """
 
     system: str
@@ -39,6 +43,8 @@ class Dialect(msgspec.Struct, frozen=True, kw_only=True):
     put: str
     append: str
     settings: str = ""
+    version: str = "SELECT version()"
+    server_name: Callable[[str], str] | None = None
 
 
 class Table:

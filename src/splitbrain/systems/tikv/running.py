@@ -43,6 +43,7 @@ class RunningTikv:
         self._op_timeout_s = op_timeout_s
         self._caller = cluster.caller()
         self._sessions = 0
+        self._stores: list[StoreMeta] = []
         self._prefix = f"splitbrain/{secrets.token_hex(6)}/"
         # TiKV may carry out a request that it refuses, unlike minitikv.
         self._options = ClientOptions(op_timeout_s=op_timeout_s, trust_refusals=False)
@@ -75,12 +76,17 @@ class RunningTikv:
         first_store = next(iter(self._cluster.stores))
         raise NodeFailed(first_store, f"no key can be read within {_READY_S:g} s: {problem}")
 
+    async def server_versions(self) -> Sequence[str]:
+        name = "minitikv (as TiKV {})" if self._cluster.is_minitikv else "TiKV {}"
+        return [name.format(store.version) for store in self._stores if store.version]
+
     async def _refuse_old(self) -> None:
         members, caller = tuple(self._cluster.members), SharedCaller(self._caller)
         stream, options = self._stream(), self._options
         regions = RegionClient(caller, self._pacer, members, stream, options, encoded=False)
         try:
-            refuse_old(await regions.pd.stores(regions.new_budget()))
+            self._stores = list(await regions.pd.stores(regions.new_budget()))
+            refuse_old(self._stores)
         except Definite as error:
             raise HostError(
                 f"{members[0]} does not list the cluster's stores: {error}"
