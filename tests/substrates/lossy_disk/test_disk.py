@@ -10,7 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from splitbrain.substrates.lossy_disk.disk import DirEntry, Inode, LossyDisk, Lost
+from splitbrain.substrates.lossy_disk.disk import LossyDisk, Lost
+from splitbrain.substrates.lossy_disk.inode import DirEntry, Inode
 
 NAMES = ["/a", "/b", "/c", "/d", "/d/a", "/d/b", "/d/e", "/d/e/a", "/f", "/f/a"]
 SIZES = [0, 1, 100, 511, 512, 3000, 4096, 5000, 9000]
@@ -135,9 +136,10 @@ class Twin:
 
         def replace_on_disk() -> None:
             inode, replaced = self.disk.inode(name), self.disk.inode(new)
-            if inode is not replaced and not inode.is_directory and not replaced.is_directory:
+            hides = inode is not replaced and not (inode.is_directory or replaced.is_directory)
+            if hides:
                 self.disk.unlink(new)
-            self.disk.rename(name, new)
+            self.disk.rename(name, new, includes_unlink=hides)
 
         def replace_plain() -> None:
             plain_new.lstat()
@@ -161,7 +163,7 @@ def check_one(top: Path, seed: int) -> None:
     disk.sync_all()
     assert tree(backing) == tree(plain)
 
-    states = [tree(plain)]  # the states since the last sync
+    states = [tree(plain)]  # the states since the last sync of a directory
     synced: dict[Inode, bytes] = {}
     for _ in range(40):
         twin.step()
@@ -172,9 +174,10 @@ def check_one(top: Path, seed: int) -> None:
         if draw.random() < 0.3:
             inode = draw.choice([disk.root, *map(disk.inode, states[-1])])
             disk.sync(inode)
-            states = states[-1:]
-            assert tree(backing).keys() == states[-1].keys()
-            if not inode.is_directory:
+            if inode.is_directory:
+                states = states[-1:]
+                assert tree(backing).keys() == states[-1].keys()
+            else:
                 synced[inode] = disk.read(inode, 1 << 20, 0)
 
     for inode in map(disk.inode, visible_tree(disk)):
@@ -250,23 +253,6 @@ def make(disk: LossyDisk, path: str, data: bytes = b"") -> Inode:
     disk.write(inode, data, 0)
     disk.close(inode)
     return inode
-
-
-def test_who_replaces_a_file_finds_the_old_or_the_new_one(disk, tmp_path) -> None:
-    disk.sync(make(disk, "/manifest", b"old"))
-    make(disk, "/manifest.tmp", b"new")
-    disk.rename("/manifest.tmp", "/manifest")
-    assert (tmp_path / "manifest").read_bytes() == b"old"
-    disk.sync(make(disk, "/log", b"commit"))
-    assert (tmp_path / "manifest").read_bytes() == b"new"
-
-    manifest = disk.inode("/manifest")
-    disk.open(manifest)
-    disk.truncate(manifest, 0)
-    disk.write(manifest, b"newer", 0)
-    disk.close(manifest)
-    disk.lose_power(1)
-    assert (tmp_path / "manifest").read_bytes() == b"newer"
 
 
 def test_a_sync_saves_all_earlier_names_but_only_its_own_bytes(disk, tmp_path) -> None:

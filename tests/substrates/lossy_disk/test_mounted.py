@@ -85,18 +85,16 @@ def test_a_loss_of_power_leaves_what_was_synced(tmp_path: Path) -> None:
         async with mounted(tmp_path) as (disk, files, backing):
             await asyncio.to_thread(write_synced_and_not, files)
             lost = await disk.lose_power(1)
-            assert lost.files == ("/log", "/new", "/table")
-            assert sorted(os.listdir(files)) == ["kept", "log", "new", "table"]
+            assert lost.files == ("/log", "/table")
+            assert sorted(os.listdir(files)) == ["kept", "log", "table"]
             assert (files / "log").read_bytes() == b"begin commit"
             assert (files / "log").stat().st_mode & 0o777 == 0o640
             table = (files / "table").read_bytes()
             assert len(table) == 3 * 4096
-            assert table[4096:4100] == (b"lost" if lost.torn else b"root")
+            assert table[4096:4100] == b"root"
             assert await disk.lose_power(2) == Lost()
 
-            table_fd = os.open(
-                files / "table", os.O_WRONLY
-            )  # O_TRUNC would sync it at its close
+            table_fd = os.open(files / "table", os.O_WRONLY)
             os.write(table_fd, b"kept")
             os.close(table_fd)
             assert (backing / "table").read_bytes() == table

@@ -94,7 +94,7 @@ class _Server:
                     files,
                     self._mountpoint,
                     foreground=True,
-                    nothreads=True,  # one callback at a time, see LossyDisk.rename; and it is faster
+                    nothreads=True,  # one callback at a time, see FileSystem.rename; and it is faster
                     default_permissions=True,
                     fsname=SOURCE,
                     **options,

@@ -15,7 +15,8 @@ import time
 
 import msgspec
 
-from splitbrain.substrates.lossy_disk.disk import Inode, LossyDisk
+from splitbrain.substrates.lossy_disk.disk import LossyDisk
+from splitbrain.substrates.lossy_disk.inode import Inode
 
 
 class SyncCounts(msgspec.Struct, kw_only=True):
@@ -57,17 +58,19 @@ class Faults:
             self.counts.error = ""
         self._error = error
 
-    def sync(self, disk: LossyDisk, inode: Inode) -> None:
-        """Sync as the faults let it."""
+    def sync(
+        self, disk: LossyDisk, inode: Inode, *, data_only: bool, span: range | None = None
+    ) -> None:
+        """Call :meth:`LossyDisk.sync`, with the active faults."""
         if not inode.content.is_dirty:
-            disk.sync(inode)  # only its journal
+            disk.sync(inode, data_only=data_only)  # only its journal
             return
         start_ns = time.monotonic_ns()
         try:
             self._wait(start_ns)
             if self._error == "EIO" and inode.content.mark_clean():
                 raise self._failure(errno.EIO)
-            disk.sync(inode)
+            disk.sync(inode, data_only=data_only, span=span)
         finally:
             self.counts.syncs += 1
             self.counts.sync_ns += time.monotonic_ns() - start_ns

@@ -14,6 +14,7 @@ does ``sync_file_range``, as its manual says.
 
 from __future__ import annotations
 
+import ctypes
 import errno
 import os
 import stat
@@ -23,8 +24,9 @@ from typing import Any, NamedTuple
 
 import mfusepy
 
-from splitbrain.substrates.lossy_disk.disk import Inode, LossyDisk
+from splitbrain.substrates.lossy_disk.disk import LossyDisk
 from splitbrain.substrates.lossy_disk.faults import Faults
+from splitbrain.substrates.lossy_disk.inode import Inode
 
 _CACHE_TIMEOUT_S = 3600.0
 _HIDDEN_PREFIX = ".fuse_hidden"
@@ -36,8 +38,15 @@ _NO_REPLACE = 1
 
 
 class _Handle(NamedTuple):
+    """An open file.
+
+    Attributes:
+        synced_threads: the threads whose last request was a synchronous write.  The kernel follows each
+            with an fsync request, which has no range and must not save the rest of the file.
+    """
+
     inode: Inode
-    synchronous: bool
+    synced_threads: set[int]
 
 
 class FileSystem(mfusepy.Operations):  # type: ignore[misc]
@@ -72,6 +81,9 @@ class FileSystem(mfusepy.Operations):  # type: ignore[misc]
             str, Inode
         ] = {}  # files that are open, by libfuse's names for them
         self._last_handle = 0
+        # libfuse hides an open file both for unlink and in the middle of a rename over it.  A rename
+        # that is a separate system call begins with a lookup of its target, which resets this.
+        self._just_hidden: str | None = None
 
     def init_with_config(self, conn_info: Any, config_3: Any) -> None:
         conn_info.want &= ~_DROP_CACHE_OF_NEWER_FILES
@@ -86,6 +98,8 @@ class FileSystem(mfusepy.Operations):  # type: ignore[misc]
 
     def getattr(self, path: str | None, fh: int | None = None) -> dict[str, int]:
         with self._lock:
+            if path == self._just_hidden:
+                self._just_hidden = None
             return _stat(self._inode(path, fh))
 
     def readdir(self, path: str | None, fh: int) -> Iterator[tuple[str, dict[str, int], int]]:
@@ -131,8 +145,10 @@ class FileSystem(mfusepy.Operations):  # type: ignore[misc]
                 self._disk.open(inode)
                 self._disk.unlink(old)
                 self._removed_inodes[new] = inode
+                self._just_hidden = old
             else:
-                self._disk.rename(old, new)
+                hidden, self._just_hidden = self._just_hidden, None
+                self._disk.rename(old, new, includes_unlink=hidden == new)
 
     def chmod(self, path: str, mode: int) -> None:
         self._set_attributes(path, mode=mode)
@@ -171,14 +187,20 @@ class FileSystem(mfusepy.Operations):  # type: ignore[misc]
         with self._lock:
             return self._disk.read(self._handles[fh].inode, size, offset)
 
-    def write(self, path: str | None, data: bytes, offset: int, fh: int) -> int:
+    def write(self, path: str | None, data: bytes, offset: int, fh: int, flags: int = 0) -> int:
+        """``flags`` are those of this write: they include RWF_DSYNC, and a mapped page has none."""
         with self._lock:
-            inode, synchronous = self._handles[fh]
+            inode, synced_threads = self._handles[fh]
             if offset + len(data) > inode.content.size:
                 self._faults.check_space()
             self._disk.write(inode, data, offset)
-            if synchronous:
-                self._faults.sync(self._disk, inode)
+            if flags & os.O_DSYNC:  # O_SYNC includes this bit
+                data_only = flags & os.O_SYNC != os.O_SYNC
+                span = range(offset, offset + len(data))
+                self._faults.sync(self._disk, inode, data_only=data_only, span=span)
+                # No fsync request follows asynchronous direct I/O.  Thread 0 is an unknown one.
+                if not flags & os.O_DIRECT and (thread := _calling_thread()):
+                    synced_threads.add(thread)
         return len(data)
 
     def truncate(self, path: str | None, length: int, fh: int | None = None) -> None:
@@ -195,10 +217,16 @@ class FileSystem(mfusepy.Operations):  # type: ignore[misc]
             if not mode & _KEEP_SIZE and offset + size > inode.content.size:
                 self._faults.check_space()
                 self._disk.truncate(inode, offset + size)
+            if not mode & _PUNCH_HOLE:
+                inode.content.allocate(offset + size)
 
     def fsync(self, path: str | None, datasync: int, fh: int) -> None:
         with self._lock:
-            self._faults.sync(self._disk, self._handles[fh].inode)
+            inode, synced_threads = self._handles[fh]
+            if synced_threads and (thread := _calling_thread()) in synced_threads:
+                synced_threads.remove(thread)
+            else:
+                self._faults.sync(self._disk, inode, data_only=bool(datasync))
 
     fsyncdir = fsync
 
@@ -223,9 +251,7 @@ class FileSystem(mfusepy.Operations):  # type: ignore[misc]
             self._disk.truncate(inode, 0)
         self._disk.open(inode)
         self._last_handle += 1
-        self._handles[self._last_handle] = _Handle(
-            inode, bool(flags & (os.O_SYNC | os.O_DSYNC))
-        )
+        self._handles[self._last_handle] = _Handle(inode, set())
         return self._last_handle
 
     def _set_attributes(self, path: str, **attributes: Any) -> None:
@@ -234,7 +260,12 @@ class FileSystem(mfusepy.Operations):  # type: ignore[misc]
 
 
 class Mount(mfusepy.FUSE):  # type: ignore[misc]
-    """libfuse's main loop; mfusepy drops two arguments that matter here."""
+    """libfuse's main loop; mfusepy drops three arguments that matter here."""
+
+    def write(self, path: bytes | None, buffer: Any, size: int, offset: int, fip: Any) -> int:
+        data, file = ctypes.string_at(buffer, size), fip.contents
+        written: int = self.operations.write(None, data, offset, file.fh, file.flags)
+        return written
 
     def truncate_fuse_3(self, path: bytes | None, length: int, fip: Any) -> None:
         self.ftruncate(path, length, fip)
@@ -243,6 +274,11 @@ class Mount(mfusepy.FUSE):  # type: ignore[misc]
         if flags & ~_NO_REPLACE:  # programs must cope with file systems that lack the others
             raise OSError(errno.EINVAL, os.strerror(errno.EINVAL))
         self.rename_fuse_2(old, new)
+
+
+def _calling_thread() -> int:
+    thread: int = mfusepy.fuse_get_context()[2]
+    return thread
 
 
 def _stat(inode: Inode) -> dict[str, int]:

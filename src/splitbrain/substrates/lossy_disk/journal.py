@@ -1,0 +1,153 @@
+"""When changes become durable: no earlier than on ext4, and no later than POSIX guarantees.
+
+Changes of names, attributes and lengths (``truncate``, ``fallocate``) wait in a journal.  As on ext4,
+it has one order for all files, so saving a change also saves all earlier ones.
+
+- A sync of a directory saves the whole journal, and no file's bytes.
+- ``fsync`` of a file saves its bytes, and the journal up to the file's own last change.  An append is
+  such a change, but an overwrite is not.
+- ``fdatasync`` does the same, but ignores the file's renames, links and attributes.
+- A write with ``O_SYNC`` or ``O_DSYNC`` saves only its own pages.
+- A change is also saved once it is 5 s old.
+
+Bytes also reach the disk by a background write, which is durable 5 s after its start.  No sync of
+another file waits for it.  It starts when a file has been dirty for 35 s.  As with ext4's option
+``auto_da_alloc``, it also starts when a file with newly appended pages is renamed over another one, or
+is closed after a truncation to nothing.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict, deque
+from collections.abc import Callable, Mapping
+
+from splitbrain.substrates.lossy_disk.backing import Backing
+from splitbrain.substrates.lossy_disk.inode import Change, ChangeKind, DirEntry, Inode
+
+_COMMIT_INTERVAL_NS = 5_000_000_000
+"""The default of ext4's option ``commit``."""
+_DIRTY_EXPIRE_NS = 35_000_000_000
+"""The defaults of ``vm.dirty_expire_centisecs`` (30 s) plus ``vm.dirty_writeback_centisecs`` (5 s)."""
+
+
+class Journal:
+    """Everything that is on its way to ``backing``.  ``now_ns`` is a monotonic clock.
+
+    There are no timers.  Call :meth:`advance` before each operation, so that what became due in the
+    meantime is saved without the effects of that operation.
+    """
+
+    def __init__(self, backing: Backing, now_ns: Callable[[], int]) -> None:
+        self._backing = backing
+        self._clock = now_ns
+        self._now_ns = now_ns()
+        self._last_number = 0
+        self._changes: deque[Change] = deque()
+        self._dirty_since_ns: OrderedDict[Inode, int] = OrderedDict()  # the oldest first
+        self._background_writes: deque[tuple[int, Inode]] = deque()  # with their start times
+
+    def advance(self) -> None:
+        """Read the clock, and save what has become old enough."""
+        self._now_ns = self._clock()
+        while self._dirty_since_ns:
+            inode, since_ns = next(iter(self._dirty_since_ns.items()))
+            if since_ns + _DIRTY_EXPIRE_NS > self._now_ns:
+                break
+            self._start_background_write(inode, since_ns + _DIRTY_EXPIRE_NS)
+        until_ns = self._now_ns - _COMMIT_INTERVAL_NS
+        while self._changes and self._changes[0].time_ns <= until_ns:
+            self._backing.apply(self._changes.popleft())
+        while self._background_writes and self._background_writes[0][0] <= until_ns:
+            _, inode = self._background_writes.popleft()
+            with self._backing.writing(inode) as fd:
+                if fd is not None:
+                    inode.content.save_batches(fd, until_ns)
+
+    def log(
+        self,
+        kind: ChangeKind,
+        inode: Inode,
+        entry: DirEntry | None = None,
+        source: DirEntry | None = None,
+        replaced: Inode | None = None,
+    ) -> None:
+        """Add a change; see :class:`~splitbrain.substrates.lossy_disk.inode.Change`."""
+        self._last_number = number = self._last_number + 1
+        self._changes.append(Change(number, self._now_ns, kind, inode, entry, source, replaced))
+        inode.fsync_needs = number
+        if kind in ("create", "cut"):
+            inode.fdatasync_needs = number
+
+    def log_write(self, inode: Inode, *, is_append: bool) -> None:
+        """Record that the file has dirty pages."""
+        self._dirty_since_ns.setdefault(inode, self._now_ns)
+        if is_append:
+            inode.growth_needs = self._last_number
+
+    def cancel_unlink(self, entry: DirEntry) -> Inode | None:
+        """If the last change removed a file from ``entry``, cancel it, and return that file."""
+        last = self._changes[-1] if self._changes else None
+        if last is None or (last.kind, last.entry) != ("unlink", entry):
+            return None
+        return self._changes.pop().inode
+
+    def allocate_blocks(self, inode: Inode) -> None:
+        """Start a background write if the file has newly appended pages (``auto_da_alloc``)."""
+        if inode.content.needs_blocks:
+            self._start_background_write(inode, self._now_ns)
+
+    def evict(self, inode: Inode) -> None:
+        """Drop the dirty pages of a file that is removed and closed.
+
+        Its background writes continue, because the file returns if the removal is lost.
+        """
+        self._dirty_since_ns.pop(inode, None)
+        inode.content.discard_dirty()
+
+    def sync(self, inode: Inode, *, data_only: bool = False, span: range | None = None) -> None:
+        """Sync a directory, a file, or only the ``span`` of bytes that were just written to it."""
+        if inode.is_directory:
+            self._commit(self._last_number)
+            return
+        self._commit(inode.fdatasync_needs if data_only else inode.fsync_needs)
+        if inode.content.is_dirty:
+            old_size = inode.content.synced_size
+            with self._backing.writing(inode) as fd:
+                if fd is not None and span is not None:
+                    inode.content.write_back_range(fd, span)
+                elif fd is not None:
+                    inode.content.write_back(fd)
+            if inode.content.synced_size > old_size:
+                self._commit(inode.growth_needs)
+        if span is None or not inode.content.is_dirty:
+            self._dirty_since_ns.pop(inode, None)
+
+    def changed_names(self, paths: Mapping[Inode, str]) -> set[str]:
+        """The paths at which programs see another file than the real disk has, or other attributes."""
+        names = set()
+        changed_inodes = {
+            inode
+            for it in self._changes
+            for inode in (it.inode, it.replaced)
+            if inode is not None
+        }
+        old_entries = {entry for inode in changed_inodes for entry in inode.real_entries}
+        for change in self._changes:
+            if change.kind == "attributes" and change.inode in paths:
+                names.add(paths[change.inode])
+            for entry in (change.entry, change.source):
+                if entry is None or entry.directory not in paths:
+                    continue
+                inode = entry.directory.entries.get(entry.name)
+                if entry in old_entries if inode is None else entry not in inode.real_entries:
+                    names.add(f"{paths[entry.directory].rstrip('/')}/{entry.name}")
+        return names
+
+    def _commit(self, last_number: int) -> None:
+        while self._changes and self._changes[0].number <= last_number:
+            self._backing.apply(self._changes.popleft())
+
+    def _start_background_write(self, inode: Inode, start_ns: int) -> None:
+        self._dirty_since_ns.pop(inode, None)
+        inode.content.start_batch(start_ns)
+        self._background_writes.append((start_ns, inode))
