@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import socket
 import time
 from collections.abc import Callable
 from typing import Any
@@ -80,6 +81,97 @@ def test_messages_to_a_dead_peer_are_dropped(kit: Any) -> None:
             assert terms(b) == [1000]
             counts = a.transport.counts()["n2"]
             assert (counts.sent, counts.dropped) == (101, 100)
+
+    asyncio.run(main())
+
+
+class Resolver:
+    """Replaces DNS: ``n2.test`` is the loopback address, and other names do not exist."""
+
+    def __init__(self, monkeypatch: pytest.MonkeyPatch, delay_s: float = 0.0) -> None:
+        self.names: list[str] = []
+        self._delay_s = delay_s
+        self._getaddrinfo = socket.getaddrinfo
+        monkeypatch.setattr(socket, "getaddrinfo", self._look_up)
+
+    def _look_up(self, host: str, *arguments: Any, **options: Any) -> Any:
+        if host != "127.0.0.1":
+            self.names.append(host)
+            time.sleep(self._delay_s)
+            if host != "n2.test":
+                raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
+        return self._getaddrinfo("127.0.0.1", *arguments, **options)
+
+
+def named_pair(kit: Any) -> tuple[Any, Any]:
+    """n1 dials n2 by name, and has the names of a hundred stores that do not exist."""
+    port = kit.find_port()
+    addresses = {"n1": f"127.0.0.1:{kit.find_port()}", "n2": f"127.0.0.1:{port}"}
+    names = {f"n{number}": f"n{number}.test:{port}" for number in range(2, 103)}
+    return kit.toy("n1", names | addresses, names), kit.toy("n2", addresses)
+
+
+@pytest.mark.parametrize("delay_s", [0.0, 0.7])
+def test_a_name_is_resolved_only_when_there_is_a_message_for_it(
+    kit: Any, monkeypatch: pytest.MonkeyPatch, delay_s: float
+) -> None:
+    """The first messages arrive, even if the lookup takes longer than a dial may."""
+    resolver = Resolver(monkeypatch, delay_s)
+
+    async def main() -> None:
+        a, b = named_pair(kit)
+        async with kit.closing(a, b):
+            await a.start()
+            await b.start()
+            await asyncio.sleep(0.2)
+            assert resolver.names == []
+            for number in range(3):
+                a.transport.send("n2", batch(number))
+            await kit.wait_until(lambda: terms(b) == [0, 1, 2])
+            assert resolver.names == ["n2.test"]
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("peer", ["n2", "n3"], ids=["refused", "unknown-name"])
+def test_an_unreachable_peer_costs_one_lookup_per_second_while_it_has_messages(
+    kit: Any, monkeypatch: pytest.MonkeyPatch, peer: str
+) -> None:
+    resolver = Resolver(monkeypatch)
+
+    async def main() -> None:
+        a, _ = named_pair(kit)
+        async with kit.closing(a):
+            await a.start()
+            start_s = time.monotonic()
+            for number in range(30):
+                a.transport.send(peer, batch(number))
+                await asyncio.sleep(0.02)
+            await kit.wait_until(lambda: a.transport.counts()[peer].dropped == 30)
+            lookups = len(resolver.names)
+            assert 1 <= lookups <= 1 + time.monotonic() - start_s
+            await asyncio.sleep(1.2)
+            assert len(resolver.names) == lookups
+
+    asyncio.run(main())
+
+
+def test_a_peer_that_starts_much_later_is_dialled_on_demand(
+    kit: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(transport_module, "_EAGER_DIALS", 1)
+
+    async def main() -> None:
+        a, b = pair(kit)
+        async with kit.closing(a, b):
+            await a.start()
+            await asyncio.sleep(0.2)
+            await b.start()
+            await asyncio.sleep(1.2)
+            assert not is_up(a, "n2")()
+            a.transport.send("n2", batch(1))
+            assert await a.transport.echo("n2", 5.0) is not None
+            assert terms(b) == [1]
 
     asyncio.run(main())
 

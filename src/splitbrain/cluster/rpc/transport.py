@@ -18,6 +18,11 @@ connection.  Raft repeats those that still matter.  While a connection is up but
 ``MAX_FRAMES`` or ``MAX_BYTES`` are queued.  When the queue is full, the *newest* message is dropped,
 because in Raft's pipeline each message builds on those before it.
 
+A configuration may list many stores that do not exist yet.  A peer is therefore dialled *on demand* if
+its address is a host name, because each attempt queries DNS, or if it has not accepted any connection
+in the first ten seconds.  Such a link dials only while it has messages.  They are queued during the
+attempt, and dropped if it fails.
+
 ``Echo``, ``EchoReply`` and ``Probe`` are handled here, and not by the node.  They measure the link,
 and so use the same connections as all messages.
 """
@@ -26,6 +31,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import ipaddress
 import socket
 import time
 from collections import deque
@@ -49,11 +55,9 @@ _DIAL_S = 0.5
 """After a longer wait, the kernel would try again only after a second, then two, four ..."""
 _PAUSE_S = 0.05
 _EAGER_DIALS = 200
-_RARE_PAUSE_S = 1.0
-"""The pause when a peer has never accepted a connection, in so many attempts.  It may join much
-later, or never."""
-_NO_NAME_PAUSE_S = 2.0
-"""The pause when a name does not resolve: that node does not exist yet, and each try queries DNS."""
+"""A peer that has accepted none of the first so many attempts is dialled on demand from then on."""
+_LOOKUP_S = 1.0
+"""How long the result of a DNS lookup is reused, including a failed one."""
 _HEARTBEAT_S = 0.4
 _MAX_MISSED_HEARTBEATS = 4
 """A connection is aborted after so many heartbeats without a reply."""
@@ -258,6 +262,38 @@ def _crash_on_error(task: asyncio.Task[None]) -> None:
         crash(error)
 
 
+class _Host:
+    """A peer's host, given by an IP address or by a name."""
+
+    def __init__(self, host: str) -> None:
+        self._host = host
+        self._ips: list[str] = []
+        self._expires_s = 0.0
+        try:
+            ipaddress.ip_address(host)
+        except ValueError:
+            self.is_name = True
+        else:
+            self.is_name = False
+
+    async def resolve(self) -> list[str]:
+        """The host's IP addresses; empty if its name does not resolve.
+
+        There is no timeout.  A lookup cannot be cancelled, so retries would pile up behind a slow one.
+        """
+        if not self.is_name:
+            return [self._host]
+        if time.monotonic() >= self._expires_s:
+            loop = asyncio.get_running_loop()
+            try:
+                entries = await loop.getaddrinfo(self._host, None, type=socket.SOCK_STREAM)
+            except OSError:
+                entries = []
+            self._ips = [str(entry[4][0]) for entry in entries]
+            self._expires_s = time.monotonic() + _LOOKUP_S
+        return self._ips
+
+
 class _Link(asyncio.Protocol):
     """The outgoing connection to one peer, and the queue of its messages."""
 
@@ -265,7 +301,11 @@ class _Link(asyncio.Protocol):
         self.sent = self.dropped = 0
         self.is_up = False
         host, _, port = address.rpartition(":")
-        self._address = (host.strip("[]"), int(port))
+        self._host, self._port = _Host(host.strip("[]")), int(port)
+        self._is_on_demand = self._host.is_name
+        self._has_connected = False
+        self._demand = asyncio.Event()
+        """Set when a message is sent while the link is down."""
         self._greeting = MAGIC + record(_encoder.encode(greeting))
         self._queue: deque[bytes] = deque()
         self._queued_bytes = 0
@@ -289,7 +329,7 @@ class _Link(asyncio.Protocol):
 
     def send(self, message: m.Message) -> None:
         self.sent += 1
-        if not self.is_up:
+        if not self.is_up and not self._is_on_demand:
             self.dropped += 1
             return
         frame = Frame(number=self.sent, sent_ns=time.monotonic_ns(), message=message)
@@ -297,7 +337,9 @@ class _Link(asyncio.Protocol):
         if len(self._queue) >= MAX_FRAMES or self._queued_bytes + len(data) > MAX_BYTES:
             self.dropped += 1
             return
-        if not self._queue and not self._is_paused:
+        if not self.is_up:
+            self._demand.set()
+        elif not self._queue and not self._is_paused:
             asyncio.get_running_loop().call_soon(self._write)
         self._queue.append(data)
         self._queued_bytes += len(data)
@@ -309,10 +351,11 @@ class _Link(asyncio.Protocol):
         now_ns = time.monotonic_ns()
         self._waiting_probes = [entry for entry in self._waiting_probes if entry[0] >= now_ns]
         self._waiting_probes.append((now_ns + int(wait_s * 1e9), message))
+        self._demand.set()
         return False
 
     def _write(self) -> None:
-        while self._queue and not self._is_paused:
+        while self._queue and self.is_up and not self._is_paused:
             self._transport.write(self._next_record())
 
     def _next_record(self) -> bytes:
@@ -328,21 +371,37 @@ class _Link(asyncio.Protocol):
         )
 
     async def _run(self) -> None:
-        loop = asyncio.get_running_loop()
-        dial_count, has_connected = 0, False
+        dial_count = 0
         while True:
+            if self._is_on_demand and not self._has_waiting_messages():
+                self._demand.clear()
+                await self._demand.wait()
             dial_count += 1
-            pause_s = _PAUSE_S if has_connected or dial_count <= _EAGER_DIALS else _RARE_PAUSE_S
-            try:
-                async with asyncio.timeout(_DIAL_S):
-                    await loop.create_connection(lambda: self, *self._address)
-                has_connected = True
+            if await self._dial():
                 await self._keep_alive()
-            except socket.gaierror:
-                pause_s = _NO_NAME_PAUSE_S
-            except OSError:  # this includes TimeoutError
-                pass
-            await asyncio.sleep(pause_s)
+            else:
+                self._drop_queue()
+            self._is_on_demand |= not self._has_connected and dial_count >= _EAGER_DIALS
+            await asyncio.sleep(_PAUSE_S)
+
+    def _has_waiting_messages(self) -> bool:
+        now_ns = time.monotonic_ns()
+        return bool(self._queue) or any(entry[0] >= now_ns for entry in self._waiting_probes)
+
+    async def _dial(self) -> bool:
+        """Try each of the peer's addresses once; returns whether a connection is open."""
+        loop = asyncio.get_running_loop()
+        for ip in await self._host.resolve():
+            with contextlib.suppress(OSError):  # this includes TimeoutError
+                async with asyncio.timeout(_DIAL_S):
+                    await loop.create_connection(lambda: self, ip, self._port)
+                return True
+        return False
+
+    def _drop_queue(self) -> None:
+        self.dropped += len(self._queue)
+        self._queue.clear()
+        self._queued_bytes = 0
 
     async def _keep_alive(self) -> None:
         """Send heartbeats until the connection has ended; abort it if there are no replies.
@@ -376,7 +435,9 @@ class _Link(asyncio.Protocol):
         self._missed_heartbeats = 0
         if self.is_up:
             return
-        self.is_up = True
+        self.is_up = self._has_connected = True
+        self._is_on_demand = self._host.is_name
+        self._write()
         now_ns = time.monotonic_ns()
         probes, self._waiting_probes = self._waiting_probes, []
         for deadline_ns, message in probes:
@@ -385,9 +446,7 @@ class _Link(asyncio.Protocol):
 
     def connection_lost(self, error: Exception | None) -> None:
         self.is_up = self._is_paused = False
-        self.dropped += len(self._queue)
-        self._queue.clear()
-        self._queued_bytes = 0
+        self._drop_queue()
         self._disconnected.set()
 
     def pause_writing(self) -> None:
