@@ -9,7 +9,7 @@ import pytest
 
 from splitbrain.kubernetes import objects
 from splitbrain.kubernetes.manifests import manifests
-from splitbrain.reconcile.spec import ClusterSpec
+from splitbrain.kubernetes.spec import Resources, ResourceSpec
 from tests.interop.conftest import installed
 
 VALIDATE = """
@@ -26,7 +26,8 @@ for item in json.load(sys.stdin):
 def test_objects_fit_the_schemas_of_kubernetes(request: pytest.FixtureRequest) -> None:
     """Strictly: a field that is misspelt fails."""
     owner = objects.Owner(name="demo", namespace="default", uid="1")
-    spec = ClusterSpec(sites=("north", "south"), cpus=0.5, disk="20G")
+    resources = Resources(requests={"memory": "1Gi"})
+    spec = ResourceSpec(sites=("north", "south"), cpus=0.5, disk="20G", resources=resources)
     items = [
         *manifests("image", "default"),
         objects.service(owner),

@@ -1,33 +1,71 @@
-"""Runs the Pods of the mocked API server as real minitikv processes on loopback addresses."""
+"""A substitute for the kubelet: runs the Pods that the scheduler has placed, and reports their status.
+
+``runtimes`` has the two ways in which a Pod can run.
+"""
 
 from __future__ import annotations
 
 import contextlib
-import json
-import os
-import shutil
 import socket
-import subprocess
-import sys
 import threading
-from pathlib import Path
+from datetime import UTC, datetime
+from typing import Protocol
 
-from tests.kubernetes.api_server import ApiServer, _now
+import requests
 
-PORT = 20160
+from tests.kubernetes.control_plane import ControlPlane
+
+
+class Running(Protocol):
+    """The program of one Pod."""
+
+    ip: str
+
+    def is_alive(self) -> bool: ...
+    def stop(self) -> None: ...
+
+
+class Runtime(Protocol):
+    def start(self, pod: dict) -> Running: ...
+
+
+def add_machines(plane: ControlPlane) -> None:
+    """Register three machines with 4 cores and 8 GiB each, a default StorageClass, and volumes."""
+    for number in (1, 2, 3):
+        name = f"machine{number}"
+        node = {
+            "metadata": {"name": name, "labels": {"kubernetes.io/hostname": name}},
+            "status": {"capacity": {"cpu": "4", "memory": "8Gi", "pods": "110"}},
+        }
+        plane.call("POST", "/api/v1/nodes", node)
+    default = {"storageclass.kubernetes.io/is-default-class": "true"}
+    storage_class = {
+        "metadata": {"name": "local", "annotations": default},
+        "provisioner": "kubernetes.io/no-provisioner",
+        "volumeBindingMode": "WaitForFirstConsumer",
+    }
+    plane.call("POST", "/apis/storage.k8s.io/v1/storageclasses", storage_class)
+    for number in range(60):
+        volume = {
+            "storageClassName": "local",
+            "capacity": {"storage": "10Gi"},
+            "accessModes": ["ReadWriteOnce"],
+            "hostPath": {"path": f"/unused/{number}"},
+        }
+        body = {"metadata": {"name": f"volume{number}"}, "spec": volume}
+        plane.call("POST", "/api/v1/persistentvolumes", body)
 
 
 class Machines:
-    """Starts a process for each Pod whose claim exists, and reports when it serves."""
+    """Runs the Pods of one namespace.  A program that exits is not restarted."""
 
-    def __init__(self, server: ApiServer, directory: Path) -> None:
-        self._server = server
-        self._directory = directory
-        self._hosts: dict[str, str] = {}
-        self._subnet = f"127.{1 + os.getpid() % 250}.{1 + os.getpid() // 250 % 250}"
-        self.processes: dict[str, subprocess.Popen] = {}
+    def __init__(self, plane: ControlPlane, namespace: str, runtime: Runtime) -> None:
+        self._plane = plane
+        self._path = f"/api/v1/namespaces/{namespace}/pods"
+        self._runtime = runtime
+        self._running: dict[str, Running] = {}
         self.lost_pods: set[str] = set()
-        """Pods whose machine is down: their processes are dead, and nobody can confirm that."""
+        """Pods whose machine is down: their programs are dead, and their deletion never completes."""
         self._stop = threading.Event()
         self._thread = threading.Thread(target=self._run, daemon=True)
 
@@ -37,86 +75,57 @@ class Machines:
 
     def __exit__(self, *_: object) -> None:
         self._stop.set()
-        self._thread.join(10)
-        for process in self.processes.values():
-            process.kill()
-            process.wait()
+        self._thread.join()
+        for running in self._running.values():
+            running.stop()
 
     def _run(self) -> None:
-        while not self._stop.wait(0.1):
-            pods = {
-                name: pod
-                for (plural, _, name), pod in list(self._server.objects.items())
-                if plural == "pods"
-            }
-            claims = {
-                name
-                for plural, _, name in list(self._server.objects)
-                if plural == "persistentvolumeclaims"
-            }
-            for name, pod in pods.items():
-                self._update(name, pod, name in claims)
-            for path in self._directory.iterdir():
-                if path.is_dir() and path.name not in claims and path.name not in pods:
-                    shutil.rmtree(path, ignore_errors=True)
+        while not self._stop.wait(0.3):
+            with contextlib.suppress(requests.RequestException):  # the next round retries
+                for pod in self._plane.call("GET", self._path)["items"]:
+                    if pod["spec"].get("nodeName"):
+                        self._update(pod)
 
-    def _update(self, name: str, pod: dict, has_claim: bool) -> None:
-        process = self.processes.get(name)
-        if name in self.lost_pods:
-            if process is not None:
-                process.kill()
-            has_claim = False
-        if "deletionTimestamp" in pod["metadata"] and name not in self.lost_pods:
-            if process is not None:
-                process.terminate()
-                process.wait()
-                del self.processes[name]
-            self._server.call(self._server.put, "pods", pod, "DELETED")
-        elif has_claim and (process is None or process.poll() is not None):
-            self.processes[name] = self._start(name, pod)
+    def _update(self, pod: dict) -> None:
+        name, uid = pod["metadata"]["name"], pod["metadata"]["uid"]
+        is_lost, is_deleted = name in self.lost_pods, "deletionTimestamp" in pod["metadata"]
+        if (is_lost or is_deleted) and uid in self._running:
+            self._running.pop(uid).stop()
+        if is_lost:
+            self._report(pod, pod["status"].get("podIP"), is_ready=False)
+        elif is_deleted:
+            options = {"gracePeriodSeconds": 0, "preconditions": {"uid": uid}}
+            self._plane.call("DELETE", f"{self._path}/{name}", options)
         else:
+            if uid not in self._running:
+                self._running[uid] = self._runtime.start(pod)
+            running = self._running[uid]
             self._report(
-                pod, process is not None, ready=process is not None and self._is_listening(pod)
+                pod, running.ip, is_ready=running.is_alive() and _probe(pod, running.ip)
             )
 
-    def _start(self, name: str, pod: dict) -> subprocess.Popen:
-        config = json.loads(pod["metadata"]["annotations"]["minitikv.splitbrain/config"])
-        config["addresses"] = {
-            node: f"{self.address(host.rpartition(':')[0])}:{PORT}"
-            for node, host in config["addresses"].items()
+    def _report(self, pod: dict, ip: str | None, *, is_ready: bool) -> None:
+        conditions = {each["type"]: each for each in pod["status"].get("conditions", ())}
+        if conditions.get("Ready", {}).get("status") == str(is_ready):
+            return
+        now = datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
+        conditions["Ready"] = {
+            "type": "Ready",
+            "status": str(is_ready),
+            "lastTransitionTime": now,
         }
-        node = pod["spec"]["hostname"]
-        config["listen"] = config["addresses"][node]
-        config["data_dir"] = str(self._directory / name)
-        path = self._directory / f"{name}.json"
-        path.write_text(json.dumps(config))
-        command = [sys.executable, "-m", "splitbrain.cluster.node", str(path)]
-        with (self._directory / f"{name}.log").open("ab") as log:
-            return subprocess.Popen(command, stdout=log, stderr=log)
-
-    def address(self, host: str) -> str:
-        """The address that a DNS server would return."""
-        return self._hosts.setdefault(host, f"{self._subnet}.{len(self._hosts) + 1}")
-
-    def _is_listening(self, pod: dict) -> bool:
-        with contextlib.suppress(OSError):
-            socket.create_connection((self._ip(pod), PORT), timeout=0.2).close()
-            return True
-        return False
-
-    def _ip(self, pod: dict) -> str:
-        spec, metadata = pod["spec"], pod["metadata"]
-        return self.address(
-            f"{spec['hostname']}.{spec['subdomain']}.{metadata['namespace']}.svc"
+        status = {"phase": "Running", "podIP": ip, "conditions": list(conditions.values())}
+        self._plane.call(
+            "PATCH", f"{self._path}/{pod['metadata']['name']}/status", {"status": status}
         )
 
-    def _report(self, pod: dict, started: bool, *, ready: bool) -> None:
-        phase = "Running" if started else "Pending"
-        old_status = pod.get("status", {"conditions": [{}]})
-        condition = old_status["conditions"][0]
-        if (old_status.get("phase"), condition.get("status")) == (phase, str(ready)):
-            return
-        if condition.get("status") != str(ready):
-            condition = {"type": "Ready", "status": str(ready), "lastTransitionTime": _now()}
-        new_status = {"phase": phase, "podIP": self._ip(pod), "conditions": [condition]}
-        self._server.call(self._server.put, "pods", {**pod, "status": new_status})
+
+def _probe(pod: dict, ip: str) -> bool:
+    """Whether the port of the Pod's readiness probe is open, if it has one."""
+    probe = pod["spec"]["containers"][0].get("readinessProbe")
+    try:
+        if probe is not None:
+            socket.create_connection((ip, probe["grpc"]["port"]), timeout=1).close()
+    except OSError:
+        return False
+    return True

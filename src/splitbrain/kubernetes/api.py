@@ -10,6 +10,8 @@ A session lives for one reconciliation, so that the next one reads a token that 
 from __future__ import annotations
 
 import contextlib
+import dataclasses
+import os
 from collections.abc import AsyncIterator
 from typing import Any
 
@@ -17,9 +19,11 @@ import aiohttp
 import kopf
 
 from splitbrain.errors import HostError
-from splitbrain.kubernetes.objects import Object, Owner
+from splitbrain.kubernetes.fields import Object
+from splitbrain.kubernetes.objects import Owner
 
-_TIMEOUT = aiohttp.ClientTimeout(total=10)
+_TIMEOUT = aiohttp.ClientTimeout(total=35)
+"""Longer than an admission webhook may take, so that its failure is reported."""
 
 
 class Refusal(Exception):
@@ -69,9 +73,13 @@ class Api:
         async with self._session.request(
             method, f"{self._url}/{path}", **arguments
         ) as response:
-            if response.status == 429 or response.status >= 500:
+            # A write that fails with 5xx, such as at a broken webhook, is reported in the status.
+            if response.status == 429 or (response.status >= 500 and method == "GET"):
                 response.raise_for_status()
-            reply: Any = await response.json(content_type=None)
+            try:
+                reply: Any = await response.json(content_type=None)
+            except ValueError:  # the error page of a proxy
+                reply = None
             if response.status >= 400:
                 message = reply.get("message") if isinstance(reply, dict) else None
                 reason = message or f"{method} {path}: {response.status} {response.reason}"
@@ -86,9 +94,13 @@ def login(settings: kopf.OperatorSettings, **_: Any) -> kopf.ConnectionInfo:
     Raises:
         HostError: there is neither.
     """
-    info = kopf.login_with_service_account(settings=settings) or kopf.login_with_kubeconfig(
-        settings=settings
-    )
+    info = kopf.login_with_service_account(settings=settings)
+    host = os.environ.get("KUBERNETES_SERVICE_HOST")
+    if info is not None and host:  # kopf would resolve a relative name for each connection
+        port = os.environ.get("KUBERNETES_SERVICE_PORT", "443")
+        server = f"https://[{host}]:{port}" if ":" in host else f"https://{host}:{port}"
+        return dataclasses.replace(info, server=server)
+    info = info or kopf.login_with_kubeconfig(settings=settings)
     if info is None:
         raise HostError("no API server is known: run in a Pod, or set KUBECONFIG")
     return info

@@ -13,23 +13,21 @@ import msgspec
 from msgspec.structs import replace
 
 from splitbrain.cluster.messages.pd_types import StoreState
-from splitbrain.errors import Definite
-from splitbrain.kubernetes import objects
+from splitbrain.errors import Definite, RequestError
+from splitbrain.kubernetes import objects, rollout
 from splitbrain.kubernetes.api import Api, Refusal
 from splitbrain.kubernetes.driver import PlacementDriver, open_driver
-from splitbrain.kubernetes.objects import NODE_LABEL, PORT, Object, Owner
-from splitbrain.kubernetes.observed import (
-    NodeStatus,
-    Observation,
-    condition,
-    is_deleted,
-    observe,
-)
+from splitbrain.kubernetes.fields import Object, condition, is_deleted
+from splitbrain.kubernetes.names import check_cluster_name
+from splitbrain.kubernetes.objects import NODE_LABEL, PORT, Owner
+from splitbrain.kubernetes.observed import NodeStatus, Observation, observe
+from splitbrain.kubernetes.resource import KIND
+from splitbrain.kubernetes.spec import ResourceSpec, read_resource_spec
 from splitbrain.kubernetes.status import Condition, camel, conditions, status_of
 from splitbrain.reconcile.nodes import member_names, store_names
 from splitbrain.reconcile.plan import Step, next_step
 from splitbrain.reconcile.rules import Elasticity
-from splitbrain.reconcile.spec import ClusterSpec, InvalidSpec, check_change, spec_of
+from splitbrain.reconcile.spec import ClusterSpec, InvalidSpec, check_change
 from splitbrain.reconcile.state import ClusterState
 
 PODS, CLAIMS, SERVICES = "pods", "persistentvolumeclaims", "services"
@@ -42,11 +40,38 @@ class Objects(msgspec.Struct, frozen=True):
     claims: Sequence[Object]
     services: Sequence[Object]
 
-    def has_foreign_owner(self, uid: str) -> bool:
-        """Whether any object belongs to an earlier resource of the same name."""
-        items = (*self.pods, *self.claims, *self.services)
-        owners = (item["metadata"].get("ownerReferences", [{}])[0] for item in items)
-        return any(owner.get("uid") != uid for owner in owners)
+    def name_conflict(self, owner: Owner) -> Condition | None:
+        """The condition ``Degraded`` if objects with the cluster's names do not belong to it."""
+        orphans, leftovers = [], []
+        for item in (*self.pods, *self.claims, *self.services):
+            references = item["metadata"].get("ownerReferences", ())
+            uids = [entry["uid"] for entry in references if entry["kind"] == KIND]
+            if not uids:
+                orphans.append(item["metadata"]["name"])
+            elif owner.uid not in uids:
+                leftovers.append(item["metadata"]["name"])
+        if orphans:
+            message = (
+                f"{', '.join(sorted(set(orphans)))}: these objects exist and do not belong to this "
+                "cluster; delete them, or choose another name"
+            )
+            return Condition(True, "NameTaken", message)
+        if leftovers:
+            names = ", ".join(sorted(set(leftovers)))
+            message = (
+                f"waiting until the objects of an earlier {owner.name} are deleted: {names}"
+            )
+            return Condition(False, "Waiting", message)
+        return None
+
+
+async def list_objects(api: Api, owner: Owner) -> Objects:
+    """The cluster's objects, without others that have its label."""
+    return Objects(
+        list(filter(owner.is_named_as_part, await api.list(PODS))),
+        list(filter(owner.is_named_as_part, await api.list(CLAIMS))),
+        [item for item in await api.list(SERVICES) if item["metadata"]["name"] == owner.name],
+    )
 
 
 class Reconciliation:
@@ -81,42 +106,50 @@ class Reconciliation:
 
     async def run(self) -> dict[str, Any]:
         """Observe, act, and return the new status."""
+        status = await self._reconcile()
+        old, new = (
+            condition(each.get("conditions", ()), "Degraded")
+            for each in (self._old_status, status)
+        )
+        if new["status"] == "True" and new["message"] != old.get("message"):
+            self.events.append(("Warning", new["reason"], new["message"]))
+        return status
+
+    async def _reconcile(self) -> dict[str, Any]:
         spec, problem = self._choose_spec()
         if spec is None:
             assert problem is not None, "without a spec there is the reason"
-            return self._halted_status(problem, holds=False)
+            return self._halted_status(problem, ready=False, progressing=False)
         try:
-            items = Objects(
-                await self._api.list(PODS),
-                await self._api.list(CLAIMS),
-                await self._api.list(SERVICES),
-            )
+            items = await list_objects(self._api, self._owner)
         except Refusal as refusal:
-            return self._halted_status(Condition(True, "Refused", str(refusal)), holds=None)
-        if items.has_foreign_owner(self._owner.uid):
-            message = f"waiting until the objects of an earlier {self._owner.name} are deleted"
-            return self._halted_status(Condition(False, "Waiting", message), holds=False)
+            problem = Condition(True, "Refused", str(refusal))
+            return self._halted_status(problem, ready=None, progressing=None)
+        if (conflict := items.name_conflict(self._owner)) is not None:
+            return self._halted_status(conflict, ready=False, progressing=True)
         is_created = "applied" in self._old_status
         async with open_driver(member_addresses(items.pods, spec)) as driver:
             observation = await self._observe(spec, items, driver)
             try:
-                if not is_created or not items.services:
-                    await self._create_first_nodes(spec, observation, items)
-                    is_created = True
-                elif (step := next_step(spec, observation.state)) is not None:
+                if not items.services:
+                    await self._api.create(SERVICES, objects.service(self._owner))
+                if not is_created:
+                    await self._create_first_claims(spec, items)
+                    is_created = True  # a later step creates each Pod that is rejected now
+                    await self._create_first_pods(spec, observation)
+                elif (step := rollout.next_step(spec, observation)) is not None:
                     await self._carry_out(step, spec, observation, items, driver)
             except (Refusal, Definite) as error:
-                problem = Condition(True, "Refused", str(error))
-        self._warn(problem)
+                problem = problem or Condition(True, "Refused", str(error))
         new_status = status_of(
             spec, observation, problem, self._old_status, self._generation, datetime.now(UTC)
         )
-        if not is_created:  # some of the first nodes are missing
+        if not is_created:  # no Pod exists, so every field of the spec may still change
             del new_status["applied"]
         return new_status
 
     async def _observe(
-        self, spec: ClusterSpec, items: Objects, driver: PlacementDriver
+        self, spec: ResourceSpec, items: Objects, driver: PlacementDriver
     ) -> Observation:
         topology, now = await driver.topology(), datetime.now(UTC)
         old_nodes = msgspec.convert(self._old_status.get("nodes", []), tuple[NodeStatus, ...])
@@ -127,32 +160,34 @@ class Reconciliation:
 
     # -- the spec --------------------------------------------------------------------------------
 
-    def _choose_spec(self) -> tuple[ClusterSpec | None, Condition | None]:
+    def _choose_spec(self) -> tuple[ResourceSpec | None, Condition | None]:
         """The last spec that can be met, and if that is not the newest one, the reason."""
-        applied = self._old_status.get("applied")
-        old_spec = None if applied is None else msgspec.json.decode(applied, type=ClusterSpec)
         try:
-            new_spec = spec_of(self._raw_spec)
+            check_cluster_name(self._owner.name)
+        except RequestError as error:
+            return None, Condition(True, "InvalidName", str(error))
+        applied = self._old_status.get("applied")
+        old_spec = None if applied is None else msgspec.json.decode(applied, type=ResourceSpec)
+        try:
+            new_spec = read_resource_spec(self._raw_spec)
             if old_spec is not None:
                 check_change(old_spec, new_spec)
         except InvalidSpec as error:
             return old_spec, Condition(True, "InvalidSpec", str(error))
         return new_spec, None
 
-    def _halted_status(self, reason: Condition, *, holds: bool | None) -> dict[str, Any]:
-        """The status if the cluster cannot be observed, or must not be changed yet.
-
-        ``holds``: whether it is ready or progressing: False, or None if that is unknown.
-        """
-        self._warn(reason if reason.holds else None)
+    def _halted_status(
+        self, reason: Condition, *, ready: bool | None, progressing: bool | None
+    ) -> dict[str, Any]:
+        """The status if the cluster cannot be observed, or must not be changed yet."""
         conditions_by_type = {
-            "Ready": replace(reason, holds=holds),
-            "Progressing": replace(reason, holds=holds),
+            "Ready": replace(reason, holds=ready),
+            "Progressing": replace(reason, holds=progressing),
             "Degraded": reason,
         }
         old_conditions = self._old_status.get("conditions", ())
         return {
-            **self._old_status,
+            **{key: value for key, value in self._old_status.items() if key != "readyStores"},
             "observedGeneration": self._generation,
             "message": reason.message,
             "conditions": conditions(
@@ -160,27 +195,17 @@ class Reconciliation:
             ),
         }
 
-    def _warn(self, problem: Condition | None) -> None:
-        """Post an event about each problem once."""
-        degraded = condition(self._old_status.get("conditions", ()), "Degraded")
-        if problem is not None and problem.message != degraded.get("message"):
-            self.events.append(("Warning", problem.reason, problem.message))
-
     # -- steps -----------------------------------------------------------------------------------
 
-    async def _create_first_nodes(
-        self, spec: ClusterSpec, observation: Observation, items: Objects
-    ) -> None:
-        """Create the first nodes, or those that an interrupted reconciliation has not created."""
-        if not items.services:
-            await self._api.create(SERVICES, objects.service(self._owner))
-        if "applied" in self._old_status:
-            return
-        stores = store_names(spec, 0)[: spec.stores]
-        nodes = (*member_names(spec), *stores)
-        missing_nodes = [node for node in nodes if not _node_objects(node, items.pods)]
+    async def _create_first_claims(self, spec: ResourceSpec, items: Objects) -> None:
+        for node in _first_nodes(spec):
+            if not _node_objects(node, items.claims):
+                await self._api.create(CLAIMS, objects.claim(self._owner, spec, node))
+
+    async def _create_first_pods(self, spec: ResourceSpec, observation: Observation) -> None:
+        missing_nodes = [node for node in _first_nodes(spec) if node not in observation.pods]
         for node in missing_nodes:
-            await self._create_node(node, spec, observation, items)
+            await self._create_pod(node, spec, observation)
         if not missing_nodes:  # all are created, but the body does not show that status yet
             return
         node_counts = (
@@ -189,14 +214,16 @@ class Reconciliation:
         self.events.append(("Normal", "Created", f"created {node_counts}"))
 
     async def _create_node(
-        self, node: str, spec: ClusterSpec, observation: Observation, items: Objects
+        self, node: str, spec: ResourceSpec, observation: Observation, items: Objects
     ) -> None:
         if not _node_objects(node, items.claims):
             await self._api.create(CLAIMS, objects.claim(self._owner, spec, node))
         if not _node_objects(node, items.pods):
             await self._create_pod(node, spec, observation)
 
-    async def _create_pod(self, node: str, spec: ClusterSpec, observation: Observation) -> None:
+    async def _create_pod(
+        self, node: str, spec: ResourceSpec, observation: Observation
+    ) -> None:
         """Create no claim: without the old one the Pod stays pending, so no store starts empty."""
         pod = objects.pod(self._owner, spec, node, observation.last, self._image)
         await self._api.create(PODS, pod)
@@ -204,7 +231,7 @@ class Reconciliation:
     async def _carry_out(
         self,
         step: Step,
-        spec: ClusterSpec,
+        spec: ResourceSpec,
         observation: Observation,
         items: Objects,
         driver: PlacementDriver,
@@ -219,7 +246,8 @@ class Reconciliation:
             await self._create_pod(step.node, spec, observation)
         elif step.action == "restart":  # the next reconciliation creates a new Pod
             await self._api.delete(PODS, pods[0])
-            return
+            if not observation.pods[step.node].is_outdated:
+                return
         elif step.action in ("stop-store", "remove-store"):
             for pod in pods:
                 await self._api.delete(PODS, pod)
@@ -231,6 +259,10 @@ class Reconciliation:
         else:
             raise Refusal(0, f"{step}; the operator cannot do that")
         self.events.append(("Normal", camel(step.action), str(step)))
+
+
+def _first_nodes(spec: ClusterSpec) -> tuple[str, ...]:
+    return (*member_names(spec), *store_names(spec, 0)[: spec.stores])
 
 
 def _skip_deleted(spec: ClusterSpec, state: ClusterState, items: Objects) -> ClusterState:

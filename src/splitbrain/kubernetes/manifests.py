@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from splitbrain.kubernetes.names import check_image, check_namespace
 from splitbrain.kubernetes.resource import GROUP, PLURAL, definition
 
 NAME = "minitikv-operator"
@@ -19,7 +20,12 @@ def manifests(image: str, namespace: str) -> list[dict[str, Any]]:
     Args:
         image: of the operator and of the clusters' nodes.
         namespace: where the operator runs, and whose clusters it looks after.
+
+    Raises:
+        RequestError: the image reference or the namespace is malformed.
     """
+    check_image(image)
+    check_namespace(namespace)
     metadata = {"name": NAME, "namespace": namespace}
     account = {"kind": "ServiceAccount", **metadata}
     role = {"apiGroup": "rbac.authorization.k8s.io", "kind": "Role", "name": NAME}
@@ -59,6 +65,7 @@ def _deployment(image: str, metadata: dict[str, str]) -> dict[str, Any]:
         "name": "operator",
         "image": image,
         "command": ["python", "-m", "splitbrain.kubernetes", image, metadata["namespace"]],
+        "resources": {"requests": {"cpu": "50m", "memory": "128Mi"}},
         "securityContext": {
             "allowPrivilegeEscalation": False,
             "capabilities": {"drop": ["ALL"]},
@@ -69,6 +76,7 @@ def _deployment(image: str, metadata: dict[str, str]) -> dict[str, Any]:
         "securityContext": {
             "runAsNonRoot": True,
             "runAsUser": 1000,
+            "runAsGroup": 1000,
             "seccompProfile": {"type": "RuntimeDefault"},
         },
         "containers": [container],

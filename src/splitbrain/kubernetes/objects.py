@@ -1,6 +1,6 @@
 """The API objects that a cluster consists of.
 
-    Service demo                       gives the nodes DNS names: n1.demo.NAMESPACE.svc
+    Service demo                       gives the nodes DNS names: n1.demo.NAMESPACE.svc.cluster.local
     Pod, PersistentVolumeClaim demo-n1   a store, and its data
     Pod, PersistentVolumeClaim demo-pd1  a member of the placement driver
 
@@ -10,13 +10,17 @@ node's configuration is an annotation of its Pod, which the container reads as a
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+import re
+from collections.abc import Sequence
 from typing import Any
 
 import msgspec
 
 from splitbrain.cluster.node import NodeConfig
+from splitbrain.kubernetes.fields import Object
+from splitbrain.kubernetes.names import DEFAULT_DOMAIN
 from splitbrain.kubernetes.resource import GROUP, KIND, VERSION
+from splitbrain.kubernetes.spec import ResourceSpec
 from splitbrain.reconcile.nodes import (
     member_config,
     member_names,
@@ -32,24 +36,35 @@ NODE_LABEL = f"{GROUP}/node"
 CONFIG_ANNOTATION = f"{GROUP}/config"
 NAMES_ANNOTATION = f"{GROUP}/names"
 """How many names of stores the node knows."""
+RESOURCES_ANNOTATION = f"{GROUP}/resources"
+"""The resources that the operator asked for; admission controllers may change the Pod's own."""
 ZONE_LABEL = "topology.kubernetes.io/zone"
 
 _SCALE = 1 / 3
 _USER = 1000
 _DEFAULT_DISK = "10Gi"
 
-Object = Mapping[str, Any]
-
 
 class Owner(msgspec.Struct, frozen=True, kw_only=True):
-    """The custom resource that declares a cluster."""
+    """The custom resource that declares a cluster; ``domain`` is the DNS domain of Kubernetes."""
 
     name: str
     namespace: str
     uid: str
+    domain: str = DEFAULT_DOMAIN
 
     def object_name(self, node: str) -> str:
         return f"{self.name}-{node}"
+
+    def address(self, node: str) -> str:
+        """The node's address.  The final dot keeps resolvers from trying their search domains."""
+        return f"{node}.{self.name}.{self.namespace}.svc.{self.domain}.:{PORT}"
+
+    def is_named_as_part(self, item: Object) -> bool:
+        """Whether a labelled Pod or claim is a node's, and not one that a user has given the label."""
+        node = item["metadata"]["labels"].get(NODE_LABEL, "")
+        is_node = re.fullmatch(r"(pd|n)[1-9][0-9]*", node) is not None
+        return is_node and item["metadata"]["name"] == self.object_name(node)
 
     @property
     def selector(self) -> str:
@@ -104,7 +119,7 @@ def claim(owner: Owner, spec: ClusterSpec, node: str) -> Object:
     }
 
 
-def pod(owner: Owner, spec: ClusterSpec, node: str, last: int, image: str) -> Object:
+def pod(owner: Owner, spec: ResourceSpec, node: str, last: int, image: str) -> Object:
     """The node's process; the Pod cannot start without its claim."""
     stores = store_names(spec, last)
     config = node_config(owner, spec, node, stores)
@@ -112,6 +127,7 @@ def pod(owner: Owner, spec: ClusterSpec, node: str, last: int, image: str) -> Ob
     metadata["annotations"] = {
         CONFIG_ANNOTATION: msgspec.json.encode(config).decode(),
         NAMES_ANNOTATION: str(len(stores)),
+        RESOURCES_ANNOTATION: _resources_text(spec, node),
     }
     is_store = node in stores
     site = site_of(spec, node) if is_store else ""
@@ -120,6 +136,7 @@ def pod(owner: Owner, spec: ClusterSpec, node: str, last: int, image: str) -> Ob
         "image": image,
         "command": ["python", "-m", "splitbrain.cluster.node", "/splitbrain/config/node.json"],
         "ports": [{"name": "tikv", "containerPort": PORT}],
+        "resources": spec.container_resources(node),
         "readinessProbe": {"grpc": {"port": PORT}, "periodSeconds": 2},
         "securityContext": {
             "allowPrivilegeEscalation": False,
@@ -130,8 +147,6 @@ def pod(owner: Owner, spec: ClusterSpec, node: str, last: int, image: str) -> Ob
             {"name": "config", "mountPath": "/splitbrain/config"},
         ],
     }
-    if is_store and spec.cpus:
-        container["resources"] = {"limits": {"cpu": f"{spec.cpus * 1000:.0f}m"}}
     return {
         "apiVersion": "v1",
         "kind": "Pod",
@@ -163,6 +178,16 @@ def pod(owner: Owner, spec: ClusterSpec, node: str, last: int, image: str) -> Ob
     }
 
 
+def has_current_resources(pod: Object, spec: ResourceSpec, node: str) -> bool:
+    """Whether the Pod was created with the resources that the spec now gives its node."""
+    text: str = pod["metadata"].get("annotations", {}).get(RESOURCES_ANNOTATION, "{}")
+    return text == _resources_text(spec, node)
+
+
+def _resources_text(spec: ResourceSpec, node: str) -> str:
+    return msgspec.json.encode(spec.container_resources(node)).decode()
+
+
 _CONFIG_FILE = {
     "path": "node.json",
     "fieldRef": {"fieldPath": f"metadata.annotations['{CONFIG_ANNOTATION}']"},
@@ -188,10 +213,7 @@ def node_config(
     members = member_names(spec)
     is_store = node in stores
     return NodeConfig(
-        addresses={
-            name: f"{name}.{owner.name}.{owner.namespace}.svc:{PORT}"
-            for name in (*members, *stores)
-        },
+        addresses={name: owner.address(name) for name in (*members, *stores)},
         data_dir="/splitbrain/data",
         store=store_config(spec, node, _SCALE, stores) if is_store else None,
         pd=None if is_store else member_config(spec, node, _SCALE),

@@ -9,9 +9,9 @@ answer.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from datetime import datetime
-from typing import Any, Literal, TypeAlias
+from typing import Literal, TypeAlias
 
 import msgspec
 
@@ -19,11 +19,18 @@ from splitbrain.cluster.messages.pd import WatchTopologyReply
 from splitbrain.cluster.messages.pd_types import PdRegion, StoreMeta
 from splitbrain.cluster.messages.pd_types import StoreState as PdStoreState
 from splitbrain.cluster.messages.region import PeerRole
-from splitbrain.kubernetes.objects import (
-    NAMES_ANNOTATION,
-    NODE_LABEL,
+from splitbrain.kubernetes.fields import (
     Object,
+    age_s,
+    is_deleted,
+    is_ready,
+    ready_condition,
+    seconds_since,
+    write_time,
 )
+from splitbrain.kubernetes.objects import NAMES_ANNOTATION, NODE_LABEL, has_current_resources
+from splitbrain.kubernetes.problems import Problem, claim_problems, pod_problems
+from splitbrain.kubernetes.spec import ResourceSpec
 from splitbrain.reconcile.nodes import (
     member_names,
     site_of,
@@ -47,19 +54,21 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True, rename="camel", omit
 
     Attributes:
         silent_since: in UTC, as Kubernetes writes times; empty: it answers.
+        starting: the node is new, and its Pod has never been ready.
     """
 
     name: str
     membership: Membership | None = None
     regions: int = 0
     silent_since: str = ""
+    starting: bool = False
 
 
 class RegionCounts(msgspec.Struct, frozen=True, kw_only=True):
     """How many regions there are, and how many of them are unhealthy.
 
     Attributes:
-        under_replicated: with fewer replicas on live stores than there should be.
+        under_replicated: with too few replicas that are on live stores and respond to their leader.
         without_majority: with most of their replicas on stores that do not answer.
         incomplete: under-replicated, or with a replica that lags behind.
         leaderless: without a majority, or with a leader that the placement driver does not know:
@@ -73,22 +82,50 @@ class RegionCounts(msgspec.Struct, frozen=True, kw_only=True):
     leaderless: int
 
 
+class PodState(msgspec.Struct, frozen=True, kw_only=True):
+    """A node's Pod.
+
+    Attributes:
+        ready_s: seconds since it became ready; 0 if it is not ready.
+        is_outdated: the spec's resources have changed since it was created.
+    """
+
+    age_s: float
+    is_ready: bool
+    ready_s: float
+    is_deleted: bool
+    is_outdated: bool
+
+
 class Observation(msgspec.Struct, frozen=True, kw_only=True):
     """The state, and what the next reconciliation has to know of it.
 
     Attributes:
         regions: None if the placement driver does not answer.
         last: the highest number that a store has ever had.
+        is_bootstrapped: the first region exists, so the cluster may hold data.
+        pods: the Pods, by the names of their nodes.
+        problems: what Kubernetes reports about nodes that cannot run.
     """
 
     state: ClusterState
     nodes: tuple[NodeStatus, ...]
     regions: RegionCounts | None
     last: int
+    is_bootstrapped: bool
+    pods: Mapping[str, PodState]
+    problems: tuple[Problem, ...]
+
+    @property
+    def current_nodes(self) -> list[NodeStatus]:
+        """The nodes, without removed stores whose objects still wait for their deletion."""
+        names = {driver.name for driver in self.state.drivers}
+        names |= {store.name for store in self.state.stores if store.membership != "gone"}
+        return [node for node in self.nodes if node.name in names]
 
 
 def observe(
-    spec: ClusterSpec,
+    spec: ResourceSpec,
     pods: Sequence[Object],
     claims: Sequence[Object],
     topology: WatchTopologyReply | None,
@@ -116,7 +153,7 @@ def observe(
         is_bootstrapped=is_bootstrapped,
     )
     stores = {store.node: store for store in topology.stores} if topology else {}
-    present = {_node_name(item) for item in (*pods, *claims)} - set(member_names(spec))
+    present = {name for name in map(_node_name, (*pods, *claims)) if name.startswith("n")}
     present |= {
         name for name, store in stores.items() if store.state is not PdStoreState.TOMBSTONE
     }
@@ -151,7 +188,38 @@ def observe(
         *(nodes.node_status(driver.name) for driver in state.drivers),
         *(nodes.node_status(s.name, s.membership, s.regions) for s in state.stores),
     )
-    return Observation(state=state, nodes=node_statuses, regions=region_counts, last=last)
+    return Observation(
+        state=state,
+        nodes=node_statuses,
+        regions=region_counts,
+        last=last,
+        is_bootstrapped=is_bootstrapped,
+        pods={_node_name(pod): _pod_state(spec, pod, now) for pod in pods},
+        problems=tuple(_problems(state, pods, claims, now)),
+    )
+
+
+def _pod_state(spec: ResourceSpec, pod: Object, now: datetime) -> PodState:
+    ready_since = ready_condition(pod).get("lastTransitionTime") if is_ready(pod) else None
+    return PodState(
+        age_s=age_s(pod, now),
+        is_ready=is_ready(pod),
+        ready_s=seconds_since(ready_since, now),
+        is_deleted=is_deleted(pod),
+        is_outdated=not has_current_resources(pod, spec, _node_name(pod)),
+    )
+
+
+def _problems(
+    state: ClusterState, pods: Sequence[Object], claims: Sequence[Object], now: datetime
+) -> Iterator[Problem]:
+    for pod in pods:
+        yield from pod_problems(_node_name(pod), pod, now)
+    holders = {driver.name for driver in state.drivers}
+    holders |= {store.name for store in state.stores if store.membership == "up"}
+    for claim in claims:
+        if _node_name(claim) in holders:
+            yield from claim_problems(_node_name(claim), claim)
 
 
 class _Nodes:
@@ -199,8 +267,14 @@ class _Nodes:
     def node_status(
         self, name: str, membership: Membership | None = None, regions: int = 0
     ) -> NodeStatus:
-        since = self.silent_since(name)
-        return NodeStatus(name=name, membership=membership, regions=regions, silent_since=since)
+        since, old_status = self.silent_since(name), self._old_statuses.get(name)
+        return NodeStatus(
+            name=name,
+            membership=membership,
+            regions=regions,
+            silent_since=since,
+            starting=bool(since) and (old_status is None or old_status.starting),
+        )
 
     def has_ended(self, name: str) -> bool:
         """Whether a new Pod is needed: Kubernetes restarts containers itself.
@@ -222,17 +296,16 @@ class _Nodes:
         old_status = self._old_statuses.get(name)
         since = write_time(self._now)
         if pod is not None:
-            ready = condition(pod.get("status", {}).get("conditions", ()), "Ready")
-            if ready.get("status") != "True":
+            if not is_ready(pod):
                 created = pod["metadata"].get("creationTimestamp", since)
-                since = ready.get("lastTransitionTime") or created
+                since = ready_condition(pod).get("lastTransitionTime") or created
             elif not self.has_ended(name):
                 return ""
         return min(old_status.silent_since or since, since) if old_status else since
 
     def silent_s(self, name: str) -> float:
         since = self.silent_since(name)
-        return max(0.1, (self._now - read_time(since)).total_seconds()) if since else 0.0
+        return max(0.1, seconds_since(since, self._now)) if since else 0.0
 
 
 def _count_regions(
@@ -240,12 +313,10 @@ def _count_regions(
 ) -> RegionCounts:
     under_replicated = without_majority = incomplete = leaderless = 0
     for pd_region in regions:
-        is_live = [
-            peer.store_id in live_stores
-            for peer in pd_region.region.peers
-            if peer.role is not PeerRole.LEARNER
-        ]
-        has_too_few, has_no_majority = sum(is_live) < replicas, 2 * sum(is_live) <= len(is_live)
+        voters = [peer for peer in pd_region.region.peers if peer.role is not PeerRole.LEARNER]
+        live_ids = {peer.id for peer in voters if peer.store_id in live_stores}
+        has_too_few = len(live_ids - {down.peer.id for down in pd_region.down}) < replicas
+        has_no_majority = 2 * len(live_ids) <= len(voters)
         under_replicated += has_too_few
         without_majority += has_no_majority
         incomplete += has_too_few or bool(pd_region.pending)
@@ -271,30 +342,3 @@ def _common_names(spec: ClusterSpec, pods: Sequence[Object], last: int) -> Seque
 def _node_name(item: Object) -> str:
     name: str = item["metadata"]["labels"][NODE_LABEL]
     return name
-
-
-def is_deleted(item: Object) -> bool:
-    """Whether its deletion has begun; it may take long, such as while a Pod's machine is down."""
-    return "deletionTimestamp" in item["metadata"]
-
-
-# -- formats of Kubernetes -----------------------------------------------------------------------
-
-
-def condition(conditions: Sequence[Mapping[str, Any]], kind: str) -> Mapping[str, Any]:
-    """The condition of that type; empty if there is none."""
-    return next((condition for condition in conditions if condition.get("type") == kind), {})
-
-
-def write_time(time: datetime) -> str:
-    """As Kubernetes writes times.
-
-    >>> from datetime import UTC
-    >>> write_time(datetime(2026, 1, 2, 3, 4, 5, 678, UTC))
-    '2026-01-02T03:04:05Z'
-    """
-    return time.strftime("%Y-%m-%dT%H:%M:%SZ")
-
-
-def read_time(text: str) -> datetime:
-    return datetime.fromisoformat(text)

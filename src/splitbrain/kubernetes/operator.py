@@ -7,7 +7,8 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Mapping
-from typing import Any
+from pathlib import Path
+from typing import Any, cast
 
 import aiohttp
 import kopf
@@ -15,12 +16,13 @@ import msgspec
 
 from splitbrain.errors import Definite, SplitbrainError
 from splitbrain.kubernetes.api import Refusal, login, open_api
-from splitbrain.kubernetes.look import PODS, Reconciliation, member_addresses
+from splitbrain.kubernetes.look import Reconciliation, list_objects, member_addresses
 from splitbrain.kubernetes.manifests import NAME
+from splitbrain.kubernetes.names import check_image, check_namespace, cluster_domain
 from splitbrain.kubernetes.objects import Owner
 from splitbrain.kubernetes.resource import GROUP, PLURAL, VERSION
+from splitbrain.kubernetes.spec import ResourceSpec
 from splitbrain.reconcile.rules import Elasticity
-from splitbrain.reconcile.spec import ClusterSpec
 from splitbrain.reconcile.state import Wish
 from splitbrain.reconcile.versions import delete_versions
 
@@ -29,14 +31,14 @@ _COLLECT_S = 60.0
 _log = logging.getLogger(__name__)
 
 
-def registry(image: str, settings: kopf.OperatorSettings) -> kopf.OperatorRegistry:
-    """The operator's handlers."""
+def registry(image: str, domain: str, settings: kopf.OperatorSettings) -> kopf.OperatorRegistry:
+    """The operator's handlers; ``domain`` is the DNS domain of Kubernetes."""
     handlers = kopf.OperatorRegistry()
     kopf.on.login(registry=handlers)(login)
 
     @kopf.timer(GROUP, VERSION, PLURAL, interval=LOOK_S, registry=handlers)
     async def look(body: kopf.Body, patch: kopf.Patch, memo: kopf.Memo, **_: Any) -> None:
-        owner = _owner(body)
+        owner = _owner(body, domain)
         if "elasticity" not in memo:
             memo.elasticity = Elasticity(_last_wish(body.get("status") or {}))
         try:
@@ -44,24 +46,27 @@ def registry(image: str, settings: kopf.OperatorSettings) -> kopf.OperatorRegist
                 reconciliation = Reconciliation(api, owner, image, body, memo.elasticity)
                 status = await reconciliation.run()
         except (aiohttp.ClientError, TimeoutError, Refusal) as error:
-            raise kopf.TemporaryError(f"no look at {owner.name}: {error}", LOOK_S) from error
+            raise kopf.TemporaryError(
+                f"cannot reconcile {owner.name}: {error}", LOOK_S
+            ) from error
         for kind, reason, message in reconciliation.events:
             _log.info("%s: %s", owner.name, message)
             kopf.event(body, type=kind, reason=reason, message=message)
-        if status != body.get("status"):
-            patch.status.update(status)
+        old_status = body.get("status") or {}
+        if status != old_status:
+            patch.status.update({**dict.fromkeys(old_status), **status})  # None removes a field
 
     @kopf.timer(GROUP, VERSION, PLURAL, interval=_COLLECT_S, registry=handlers)
     async def collect(body: kopf.Body, **_: Any) -> None:
         """Delete versions that are older than the spec says."""
         applied = (body.get("status") or {}).get("applied")
-        spec = msgspec.json.decode(applied, type=ClusterSpec) if applied else ClusterSpec()
+        spec = msgspec.json.decode(applied, type=ResourceSpec) if applied else ResourceSpec()
         if not spec.keep_versions:
             return
-        owner = _owner(body)
+        owner = _owner(body, domain)
         try:
             async with open_api(owner, login(settings)) as api:
-                members = member_addresses(await api.list(PODS), spec)
+                members = member_addresses((await list_objects(api, owner)).pods, spec)
             await delete_versions(tuple(members.values()), spec.keep_versions_s)
         except (aiohttp.ClientError, OSError, Refusal, Definite, SplitbrainError) as error:
             _log.warning("%s: old versions are not deleted yet: %s", owner.name, error)
@@ -69,9 +74,19 @@ def registry(image: str, settings: kopf.OperatorSettings) -> kopf.OperatorRegist
     return handlers
 
 
-def _owner(body: kopf.Body) -> Owner:
+def _owner(body: kopf.Body, domain: str) -> Owner:
     metadata = body["metadata"]
-    return Owner(name=metadata["name"], namespace=metadata["namespace"], uid=metadata["uid"])
+    return Owner(
+        name=metadata["name"],
+        namespace=metadata["namespace"],
+        uid=metadata["uid"],
+        domain=domain,
+    )
+
+
+def _read_domain() -> str:
+    path = Path("/etc/resolv.conf")
+    return cluster_domain(path.read_text(errors="replace") if path.exists() else "")
 
 
 def _last_wish(status: Mapping[str, Any]) -> Wish:
@@ -89,7 +104,12 @@ async def operate(image: str, namespace: str) -> None:
 
     Raises:
         HostError: no API server is known.
+        RequestError: the image reference or the namespace is malformed.
     """
+    check_image(image)
+    check_namespace(namespace)
+    domain = _read_domain()
+    _log.info("managing the namespace %s in the DNS domain %s", namespace, domain)
     settings = kopf.OperatorSettings()
     login(settings)
     settings.scanning.disabled = True  # it needs rights on all namespaces and resources
@@ -97,7 +117,9 @@ async def operate(image: str, namespace: str) -> None:
     settings.background.cancellation_polling = LOOK_S  # a deletion waits for the running timer
     settings.persistence.finalizer = f"{GROUP}/operator"
     await kopf.operator(
-        registry=registry(image, settings),
+        registry=registry(image, domain, settings),
+        # By default kopf looks up the user's name, and the Pod's user is not in /etc/passwd.
+        identity=cast(Any, NAME),
         settings=settings,
         standalone=True,
         namespaces=[namespace],

@@ -1,25 +1,27 @@
 """The custom resource ``MinitikvCluster``.
 
-Its spec is a :class:`~splitbrain.reconcile.spec.ClusterSpec`, with the keys of ``cluster.toml``, and
-the schema that the API server checks is made from that type.  The server checks each field alone.
-Contradictions between fields are reported by the condition ``Degraded``.
+Its spec is a :class:`~splitbrain.kubernetes.spec.ResourceSpec`, and the schema that the API server
+checks is derived from that type.  The server checks the name and each field alone.  Contradictions
+between fields are reported by the condition ``Degraded``.
 """
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, get_args
 
 import msgspec
 
 from splitbrain.contracts.descriptions import describe
-from splitbrain.reconcile.spec import ClusterSpec, Recovery, Rule
+from splitbrain.kubernetes.names import CLUSTER_NAME, NAME_LENGTH_MAX
+from splitbrain.kubernetes.spec import QUANTITY, ResourceName, Resources, ResourceSpec
+from splitbrain.reconcile.spec import SITE, Recovery, Rule
 
 GROUP = "minitikv.splitbrain"
 VERSION = "v1alpha1"
 KIND = "MinitikvCluster"
 PLURAL = "minitikvclusters"
 
-_KINDS = {kind.__name__: kind for kind in (ClusterSpec, Recovery, Rule)}
+_KINDS = {kind.__name__: kind for kind in (ResourceSpec, Resources, Recovery, Rule)}
 _TYPES = {str: "string", int: "integer", float: "number"}
 
 
@@ -43,7 +45,7 @@ def definition() -> dict[str, Any]:
                 "description": "A minitikv that the operator keeps as its spec says.",
                 "type": "object",
                 "required": ["spec"],
-                "properties": {"spec": spec_schema(), "status": _STATUS},
+                "properties": {"metadata": _METADATA, "spec": spec_schema(), "status": _STATUS},
             }
         },
     }
@@ -80,18 +82,24 @@ def spec_schema() -> dict[str, Any]:
     It has no defaults: the API server would write them into each resource, which would then keep them
     even if a newer operator has others.
     """
-    _, definitions = msgspec.json.schema_components([ClusterSpec])
+    _, definitions = msgspec.json.schema_components([ResourceSpec])
     for name, schema in definitions.items():
         describe(schema, _KINDS[name])
-    return _structural({"$ref": "#/$defs/ClusterSpec"}, definitions)
+    definitions["Resources"]["properties"] = {"requests": _QUANTITIES, "limits": _QUANTITIES}
+    definitions["ResourceSpec"]["properties"]["sites"]["items"]["pattern"] = f"^{SITE.pattern}$"
+    return _structural({"$ref": "#/$defs/ResourceSpec"}, definitions)
 
 
 def _structural(schema: dict[str, Any], definitions: dict[str, Any]) -> dict[str, Any]:
     """The schema without references, and with a type at each level."""
+    if _INT_OR_STRING in schema:
+        return dict(schema)
+    if "anyOf" in schema:  # an optional field
+        schema = {**schema, **next(inner for inner in schema["anyOf"] if "$ref" in inner)}
     if "$ref" in schema:
         target = definitions[schema["$ref"].rpartition("/")[2]]
         schema = {**target, **{key: schema[key] for key in schema if key != "$ref"}}
-    kept_keys = {"type", "description", "minimum", "maximum", "enum"}
+    kept_keys = {"type", "description", "minimum", "maximum", "enum", "pattern"}
     result = {key: value for key, value in schema.items() if key in kept_keys}
     if "enum" in schema:
         result["type"] = _TYPES[type(schema["enum"][0])]
@@ -115,6 +123,12 @@ def _object(**properties: dict[str, Any]) -> dict[str, Any]:
 
 _STRING, _INTEGER = {"type": "string"}, {"type": "integer"}
 _TIME = {"type": "string", "format": "date-time"}
+_METADATA = _object(
+    name={"type": "string", "maxLength": NAME_LENGTH_MAX, "pattern": f"^{CLUSTER_NAME}$"}
+)
+_INT_OR_STRING = "x-kubernetes-int-or-string"
+_QUANTITY = {_INT_OR_STRING: True, "minimum": 0, "pattern": f"^{QUANTITY}$"}
+_QUANTITIES = _object(**dict.fromkeys(get_args(ResourceName), _QUANTITY))
 _STATUS = _object(
     observedGeneration=_INTEGER,
     message=_STRING,
@@ -133,6 +147,7 @@ _STATUS = _object(
             membership={**_STRING, "description": "joining, up, leaving or gone; of a store"},
             regions=_INTEGER,
             silentSince=_TIME,
+            starting={"type": "boolean", "description": "The node's Pod has never been ready."},
         ),
     },
     conditions={

@@ -2,7 +2,8 @@
 
     Ready         the cluster serves: each region has a majority of its replicas
     Progressing   steps are being taken towards the spec; false once the cluster is as specified
-    Degraded      something needs attention: the spec, a store, replicas, or the operator's rights
+    Degraded      something needs attention: the spec, a Pod, a volume, replicas, or a rejected call;
+                  unknown while the first nodes start
 
 A condition's ``reason`` is a word for programs, its ``message`` a sentence for people.
 """
@@ -15,10 +16,15 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.kubernetes.observed import Observation, RegionCounts, condition, write_time
-from splitbrain.reconcile.plan import SETTLED, next_step, status
+from splitbrain.kubernetes.fields import condition, write_time
+from splitbrain.kubernetes.observed import Observation, RegionCounts
+from splitbrain.kubernetes.problems import Problem
+from splitbrain.kubernetes.rollout import next_step, progress
+from splitbrain.reconcile.plan import SETTLED
 from splitbrain.reconcile.spec import ClusterSpec
-from splitbrain.reconcile.state import DriverState, StoreState
+
+_START_S = 60.0
+"""A node that has not joined this long after its Pod was created needs attention."""
 
 
 class Condition(msgspec.Struct, frozen=True):
@@ -56,16 +62,19 @@ def status_of(
         generation: of the resource that was read.
         now: the time.
     """
-    message = status(spec, observation.state)
+    progressing = _progressing(spec, observation)
+    if problem and not progressing.holds:  # the cluster follows an earlier spec
+        progressing = Condition(False, problem.reason, problem.message)
+    degraded = problem or _degraded(spec, observation)
     conditions_by_type = {
         "Ready": _ready(observation.regions),
-        "Progressing": _progressing(spec, observation, message),
-        "Degraded": problem or _degraded(spec, observation),
+        "Progressing": progressing,
+        "Degraded": degraded,
     }
     stores = observation.state.stores
     return {
         "observedGeneration": generation,
-        "message": problem.message if problem else message,
+        "message": degraded.message if degraded.holds else progressing.message,
         "readyStores": sum(s.membership == "up" and not s.silent_s for s in stores),
         "wantedStores": min(max(spec.stores, observation.state.wish.stores), spec.store_limit),
         "wantedReason": observation.state.wish.reason,
@@ -120,8 +129,8 @@ def _ready(regions: RegionCounts | None) -> Condition:
     return Condition(True, "Serving", "each region has a majority")
 
 
-def _progressing(spec: ClusterSpec, observation: Observation, message: str) -> Condition:
-    step = next_step(spec, observation.state)
+def _progressing(spec: ClusterSpec, observation: Observation) -> Condition:
+    step, message = next_step(spec, observation), progress(spec, observation)
     if step is not None:
         return Condition(True, camel(step.action), message)
     if message == SETTLED:
@@ -131,13 +140,56 @@ def _progressing(spec: ClusterSpec, observation: Observation, message: str) -> C
 
 def _degraded(spec: ClusterSpec, observation: Observation) -> Condition:
     """Whether something is wrong; that stores join or leave is normal."""
-    state, regions = observation.state, observation.regions
-    active_stores = [store for store in state.stores if store.membership == "up"]
-    nodes: list[DriverState | StoreState] = [*state.drivers, *active_stores]
-    silent_nodes = [node.name for node in nodes if node.silent_s]
-    if silent_nodes and active_stores:
-        return Condition(True, "NodesSilent", f"{', '.join(silent_nodes)}: no answer")
-    if regions and regions.under_replicated:
-        message = f"{regions.under_replicated} regions have fewer than {spec.replicas} replicas"
-        return Condition(True, "MissingReplicas", message)
-    return Condition(False, "AsExpected", "all nodes answer")
+    if observation.problems:
+        return _reported_problems(observation.problems)
+    regions = observation.regions
+    if observation.is_bootstrapped:
+        silent_nodes = [
+            node.name
+            for node in observation.current_nodes
+            if node.silent_since and not (node.starting and node.name in observation.pods)
+        ]
+        if silent_nodes:
+            return Condition(True, "NodesSilent", f"{', '.join(silent_nodes)}: no answer")
+        if regions is None:
+            message = "the placement driver does not answer; check DNS and network policies"
+            return Condition(True, "NoPlacementDriver", message)
+        if count := regions.under_replicated:
+            message = (
+                f"{count} of {regions.total} regions have fewer than {spec.replicas} replicas"
+            )
+            return Condition(True, "MissingReplicas", message)
+    return _starting(observation) or Condition(False, "AsExpected", "all nodes answer")
+
+
+def _reported_problems(problems: Sequence[Problem]) -> Condition:
+    """The first problem, with all nodes that have the same reason."""
+    first = problems[0]
+    nodes = dict.fromkeys(p.node for p in problems if p.reason == first.reason)
+    return Condition(True, first.reason, f"{', '.join(nodes)}: {first.message}")
+
+
+def _starting(observation: Observation) -> Condition | None:
+    """The condition while the cluster or a new store starts; None if all have joined."""
+    pods = observation.pods
+    nodes = [
+        node.name
+        for node in observation.current_nodes
+        if node.starting or node.membership == "joining" or not observation.is_bootstrapped
+    ]
+    if not nodes:
+        return None
+    late_nodes = [node for node in nodes if node in pods and pods[node].age_s >= _START_S]
+    if unready_nodes := [node for node in late_nodes if not pods[node].is_ready]:
+        message = (
+            f"{', '.join(unready_nodes)}: not ready {_START_S:g} s after the Pod was created"
+        )
+        return Condition(True, "NotStarted", message)
+    if late_nodes:
+        message = (
+            f"{', '.join(late_nodes)}: ready, but not joined; check DNS and network policies"
+        )
+        return Condition(True, "NotJoined", message)
+    if not observation.is_bootstrapped:
+        return Condition(None, "Starting", "the first nodes are starting")
+    return Condition(False, "NodesJoining", f"waiting for {', '.join(nodes)} to join")

@@ -35,7 +35,7 @@ import re
 import tomllib
 from collections.abc import Iterator, Mapping
 from pathlib import Path
-from typing import Annotated, Any, Literal
+from typing import Annotated, Any, Literal, TypeVar, overload
 
 import msgspec
 from msgspec import Meta
@@ -48,8 +48,8 @@ from splitbrain.history.text import read_text
 
 Count = Annotated[int, Meta(ge=1, le=99)]
 Cpus = Annotated[float, Meta(ge=0)]
-_SITE = re.compile(r"[A-Za-z0-9]([A-Za-z0-9._-]{0,61}[A-Za-z0-9])?")
-"""As values of Kubernetes labels."""
+SITE = re.compile(r"[A-Za-z0-9]([A-Za-z0-9._-]{0,61}[A-Za-z0-9])?")
+"""A site's name must be valid as the value of a Kubernetes label."""
 
 
 class InvalidSpec(RequestError):
@@ -178,15 +178,22 @@ FIXED = ("replicas", "placement_drivers", "sites")
 """Fields that cannot change once the cluster exists."""
 
 
-def spec_of(raw: Mapping[str, Any]) -> ClusterSpec:
-    """The specification from plain values.
+_Spec = TypeVar("_Spec", bound=ClusterSpec)
+
+
+@overload
+def spec_of(raw: Mapping[str, Any]) -> ClusterSpec: ...
+@overload
+def spec_of(raw: Mapping[str, Any], kind: type[_Spec]) -> _Spec: ...
+def spec_of(raw: Mapping[str, Any], kind: type[ClusterSpec] = ClusterSpec) -> ClusterSpec:
+    """The specification from plain values; ``kind`` may be a subclass with more keys.
 
     Raises:
         InvalidSpec: a key is unknown, a value is not of its kind, or no cluster can be like that.
     """
-    _check_keys(raw)
+    _check_keys(raw, kind)
     try:
-        spec = msgspec.convert(raw, ClusterSpec)
+        spec = msgspec.convert(raw, kind)
     except msgspec.ValidationError as error:
         message, _, location = str(error).partition(" - at `$")
         raise InvalidSpec(_parse_path(location.rstrip("`")), message) from error
@@ -289,7 +296,7 @@ def _duration_problems(spec: ClusterSpec) -> Iterator[tuple[TomlPath, str]]:
 
 def _site_problems(spec: ClusterSpec) -> Iterator[tuple[TomlPath, str]]:
     for site in spec.sites:
-        if not _SITE.fullmatch(site):
+        if not SITE.fullmatch(site):
             yield (
                 ("sites",),
                 f"{site!r} is no name; take letters, digits and - . _ between them",
@@ -300,11 +307,11 @@ def _site_problems(spec: ClusterSpec) -> Iterator[tuple[TomlPath, str]]:
         yield ("sites",), f"{spec.stores} stores cannot be at {len(spec.sites)} sites"
 
 
-def _check_keys(raw: Mapping[str, Any]) -> None:
+def _check_keys(raw: Mapping[str, Any], spec_kind: type[ClusterSpec]) -> None:
     """Refuse unknown keys, with the nearest one."""
     rules = raw.get("rules")
     tables: list[tuple[TomlPath, Any, type[_Table]]] = [
-        ((), raw, ClusterSpec),
+        ((), raw, spec_kind),
         (("recovery",), raw.get("recovery"), Recovery),
         *(
             (("rules", index), rule, Rule)

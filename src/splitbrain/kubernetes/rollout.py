@@ -1,0 +1,61 @@
+"""Chooses the next step: that of ``reconcile.plan``, or the replacement of an outdated Pod.
+
+A Pod is outdated if the spec's resources have changed since it was created.  Pods that serve data are
+replaced one at a time, and only while the cluster is healthy.  Other Pods are replaced immediately,
+because their old resources may be the reason why they do not run.
+"""
+
+from __future__ import annotations
+
+from splitbrain.kubernetes.observed import Observation, PodState
+from splitbrain.reconcile import plan
+from splitbrain.reconcile.plan import SETTLED, Step
+from splitbrain.reconcile.spec import ClusterSpec
+
+_STABLE_S = 10.0
+"""A Pod is ready once its port is open.  This is the time that it then gets to catch up."""
+
+
+def next_step(spec: ClusterSpec, observation: Observation) -> Step | None:
+    """The next step; None if the cluster is as specified, or the operator has to wait."""
+    pods = _current_pods(observation)
+    is_stable = _plan_status(spec, observation) == SETTLED and all(
+        not pod.is_deleted and pod.ready_s >= _STABLE_S for pod in pods.values()
+    )
+    candidates = [
+        node
+        for node, pod in pods.items()
+        if pod.is_outdated
+        and not pod.is_deleted
+        and (is_stable or not pod.is_ready or not observation.is_bootstrapped)
+    ]
+    if candidates:
+        return Step(action="restart", node=candidates[0], reason="its resources have changed")
+    return plan.next_step(spec, observation.state)
+
+
+def progress(spec: ClusterSpec, observation: Observation) -> str:
+    """The next step, or what the operator waits for; ``SETTLED`` if there is neither."""
+    if (step := next_step(spec, observation)) is not None:
+        return str(step)
+    message = _plan_status(spec, observation)
+    outdated = [node for node, pod in _current_pods(observation).items() if pod.is_outdated]
+    if message == SETTLED and outdated:
+        return f"waiting to restart {', '.join(outdated)} with the new resources"
+    return message
+
+
+def _current_pods(observation: Observation) -> dict[str, PodState]:
+    names = {node.name for node in observation.current_nodes}
+    return {node: pod for node, pod in observation.pods.items() if node in names}
+
+
+def _plan_status(spec: ClusterSpec, observation: Observation) -> str:
+    """The status of the plan, which waits only for stores, extended to the placement driver."""
+    message = plan.status(spec, observation.state)
+    silent_members = [driver.name for driver in observation.state.drivers if driver.silent_s]
+    if message == SETTLED and silent_members:
+        return f"waiting for {', '.join(silent_members)}"
+    if message == SETTLED and not observation.is_bootstrapped:
+        return "waiting for the first region"
+    return message
