@@ -45,6 +45,7 @@ from splitbrain.contracts.durations import duration_s, size_bytes
 from splitbrain.contracts.toml_lines import TomlPath, line_index, line_of
 from splitbrain.errors import MalformedFile, RequestError
 from splitbrain.history.text import read_text
+from splitbrain.nesting import parse_toml
 
 Count = Annotated[int, Meta(ge=1, le=99)]
 Cpus = Annotated[float, Meta(ge=0)]
@@ -210,7 +211,7 @@ def read_spec(path: Path) -> ClusterSpec:
     """
     text = read_text(path)
     try:
-        raw = tomllib.loads(text)
+        raw = parse_toml(text, path)
     except tomllib.TOMLDecodeError as error:
         match = re.fullmatch(
             r"(.*) \(at (?:line (\d+), column \d+|end of document)\)", str(error)
