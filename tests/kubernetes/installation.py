@@ -1,4 +1,4 @@
-"""The operator in a namespace of its own, installed and used with kubectl as the manual describes."""
+"""The operator in a new namespace, installed and used with kubectl as the manual describes."""
 
 from __future__ import annotations
 
