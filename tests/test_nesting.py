@@ -84,6 +84,7 @@ def test_punctuation_in_toml_strings_comments_and_numbers_is_not_nesting() -> No
         "drill deep.toml",
         "drill fine.toml --seeds deep.toml",
         "experiment deep.toml",
+        "up --spec deep.toml --dry-run",
     ],
 )
 def test_toml_files(command: str) -> None:
