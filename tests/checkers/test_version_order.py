@@ -96,6 +96,28 @@ def test_versions_of_a_hundred_thousand_histories():
     assert sum(len(compare(seed)) for seed in range(200_000, 234_000)) > 100_000
 
 
+def test_the_revisions_of_a_correct_register_grow_with_each_change():
+    """Also if writes repeat a value; but no two different values can have the same revision."""
+    shape = Shape(
+        calls=30,
+        functions=("read", "write", "cas", "delete"),
+        values=2,
+        crash=0.1,
+        revisions=True,
+    )
+    checker = LinearizableChecker("cas-register", order="revision")
+    halved_verdicts = []
+    for seed in range(100):
+        history = synthetic(Random(seed).stream("growth"), shape)
+        assert checker.check(history, {}, UNLIMITED).verdict == VALID, seed
+        halved = History(
+            msgspec.structs.replace(op, ext=op.ext and {"revision": op.ext["revision"] // 2})
+            for op in history
+        )
+        halved_verdicts.append(checker.check(halved, {}, UNLIMITED).verdict)
+    assert halved_verdicts.count(INVALID) > 90
+
+
 def check(*steps, **options):
     """``steps``: process, type, f, value, revision."""
     ops = [

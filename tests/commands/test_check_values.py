@@ -106,6 +106,7 @@ VERDICTS = [
         f"{hazelcast(0, 'acquire', 7, 'a')}; {hazelcast(1, 'acquire', 8, 'b')}",
         VALID,
     ),
+    ("fenced-lock", "acquire 7 -> {:uid 7, :fence 1}; release 8 -> {:uid 8}", VALID),
     # Drains
     ("unordered-queue", "enqueue 1; enqueue 2; enqueue 3; dequeue -> 1; drain -> [3 2]", VALID),
     ("unordered-queue", "enqueue 1; enqueue 2; drain -> [2]", INVALID),
@@ -132,6 +133,7 @@ VERDICTS = [
     ("mutex", "0 acquire [:a nil]; 1 acquire [:b nil]", VALID),
     ("priority-queue", "enqueue [2 :a]; enqueue [1 :b]; dequeue -> [1 :b]", VALID),
     # The server's order
+    ("fifo-queue --order n", "enqueue 1 -> {:n 0}; drain -> [{:value 1, :n 0}]", VALID),
     ("fifo-queue --order n", "enqueue 1 -> {:n 0}; dequeue -> {:value 1, :n 0}", VALID),
     ("fifo-queue --order n", "enqueue 1 -> {:n 0}; enqueue 2 -> {:n 0}; dequeue -> 1", INVALID),
     ("register --order n", "write 1 -> {:n 9}; write 2 -> {:n 9}; read -> 2", INVALID),
@@ -344,7 +346,12 @@ class Pairs(sb.SequentialObject):
         return (dict(value[1:])["0"], ANY) if f == "set" else (state, {"0": state})
 
 
-MODELS = {m.__name__.lower(): m for m in (Latch, Accounts, Swap, Bounded, Markers, Pairs)}
+class Texts(sb.SequentialObject):
+    def apply(self, state, f, value):
+        return (str(value) == "true", ANY) if f == "set" else (state, state)
+
+
+MODELS = {m.__name__.lower(): m for m in (Latch, Accounts, Swap, Bounded, Markers, Pairs, Texts)}
 """
 TRANSFER = "transfer {:amounts {0 -10, 1 10}, :strict false} -> true"
 
@@ -372,6 +379,7 @@ TRANSFER = "transfer {:amounts {0 -10, 1 10}, :strict false} -> true"
         ("bounded", "enqueue true; enqueue {0 1}; drain -> [true {0 1}]", VALID),
         ("bounded", "enqueue 1; enqueue 2; enqueue 3", INVALID),
         ("markers", "set {0 true}; get -> true; set {0 false}; get -> false", VALID),
+        ("texts", "set true; get -> true", VALID),
         ("pairs", "set {0 7}; get -> {0 7}", VALID),
     ],
 )

@@ -258,10 +258,11 @@ def _why_unknown(keys: _Keys, requested_order: str | None) -> tuple[str, str] | 
             f"undecided within the budget: the order by {keys.order_field} on "
             f"{_key_count(keys.order_unchecked)}; without that order the history is linearizable"
         )
-    if requested_order is not None and keys.versions_skipped and not keys.versions_used:
+    if requested_order is not None and keys.is_observed and not keys.versions_used:
         raise RequestError(
-            f"--order {requested_order} has no effect: only operations that return a result have the "
-            "field, and it may belong to that result; leave it out, or set ordered_by in a custom model"
+            f"--order {requested_order} has no effect: no successful change has that field, and in "
+            "other responses it may belong to the result; leave it out, or set ordered_by in a custom "
+            "model"
         )
     if keys.operations and not keys.is_observed:
         what = "a fence" if model.name == "fenced-lock" else f"the state of the {model.name}"

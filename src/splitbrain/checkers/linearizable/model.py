@@ -41,7 +41,7 @@ from splitbrain.checkers.linearizable.responses import (
     unusable,
 )
 from splitbrain.checkers.result_text import show, unknown_function
-from splitbrain.errors import BadOperation, UnknownName
+from splitbrain.errors import BadOperation, RequestError, UnknownName
 from splitbrain.history.history import History, freeze
 from splitbrain.history.op import Op
 
@@ -193,7 +193,17 @@ class Register:
 
         Raises:
             BadOperation: a value would be ignored.
+            RequestError: the history appends to an initial value that is not text.
         """
+        is_text = self._initial is NIL or type(self._initial) in (str, int)
+        if (
+            not is_text
+            and "append" in self._functions
+            and any(op.f == "append" for op in history)
+        ):
+            raise RequestError(
+                f"the history appends text, so --initial must be text, not {show(self._initial)}"
+            )
         for invoke, end in succeeded(history):
             function, request, response = self._functions.get(invoke.f), invoke.value, end.value
             if function in ("read", "delete") and request is not None:

@@ -16,7 +16,7 @@ from typing import Any, Final, TypeVar, cast
 import msgspec
 
 from splitbrain.checkers.linearizable.model import Action, Model, State
-from splitbrain.checkers.linearizable.plain_values import custom_classes
+from splitbrain.checkers.linearizable.plain_values import custom_classes, reads_values
 from splitbrain.checkers.linearizable.sequential_object import SequentialObject
 from splitbrain.checkers.result_text import show
 from splitbrain.errors import BadOperation, RequestError, mistake_in, whose
@@ -46,18 +46,18 @@ def with_contract(model: Any) -> Model:
 
 
 def run_with_values(model: Model, run: Callable[[Model], T]) -> T:
-    """``run(model)``, repeated with ``freeze``'s markers if a custom model fails on plain values.
+    """``run(model)``, repeated with the other form of values if a custom model raises an exception.
 
-    A model that was written for the markers reads a map as ``dict(value[1:])``, for example.  If the
-    second run fails too, the first error is raised.
+    A model that was written for the markers of ``freeze`` reads a map as ``dict(value[1:])``, for
+    example.  If the second run fails too, the first error is raised.
     """
     try:
         return run(model)
     except RequestError as error:
-        if not isinstance(model, _CheckedModel) or not model.may_need_markers:
+        if not isinstance(model, _CheckedModel) or not model.may_need_other_values:
             raise
         inner = copy.copy(model.inner)
-        vars(inner)["_needs_markers"] = True
+        vars(inner)["_swaps_values"] = True
         try:
             return run(_CheckedModel(inner))
         except RequestError:
@@ -128,8 +128,8 @@ class _CheckedModel:
         self._invocations: dict[Action, Op] = {}
         """The first invocation of each action."""
         self._is_plain = isinstance(inner, SequentialObject) and inner.has_plain_values()
-        self.may_need_markers = False
-        """Whether the model has raised an exception on plain values."""
+        self.may_need_other_values = False
+        """Whether the model has raised an exception that the form of its values may explain."""
         self._plain_actions: dict[Action, Action] = {}
         self._has_boolean_requests = False
         has_own_actions = any("action" in vars(base) for base in custom_classes(type(inner)))
@@ -203,7 +203,8 @@ class _CheckedModel:
             raise
         except Exception as error:  # noqa: BLE001 (whatever a plug-in raises)
             problem = mistake_in(error) or str(error)
-            self.may_need_markers = self._is_plain
+            is_object = isinstance(self.inner, SequentialObject)
+            self.may_need_other_values = is_object and reads_values(type(self.inner))
         raise self._error(method, invoke, situation, problem)
 
     def _error(

@@ -8,22 +8,21 @@ JSON has only text keys, so the same history may have the key 0 in memory or in 
 directory.  Lookups and comparisons accept both, which keeps the verdict independent of the format.
 
 Bundled models use ``freeze`` instead, which represents booleans and maps by markers.  Custom models
-used to receive those values too.  A model whose code refers to the markers still does, and so does one
-that raises an exception on plain values only (``model_contract``).
+used to receive those values too.  A model whose code refers to the markers still does.  If a model
+raises an exception on one form, ``model_contract`` tries the other.
 """
 
 from __future__ import annotations
 
+import dis
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from functools import cache, cached_property
 from types import CodeType, FunctionType
-from typing import Any, Final, NoReturn
+from typing import Any, NoReturn
 
 from splitbrain.history.edn_data import KeyedMap, edn_text
 from splitbrain.history.history import Frozen, freeze
-
-_MARKER_TEXTS: Final = frozenset({"true", "false"})
-_TO_TEXT: Final = frozenset({"str", "repr"})
 
 
 class PlainMap(dict[Any, Any]):
@@ -126,16 +125,18 @@ def custom_classes(model: type) -> list[type]:
     ]
 
 
+def reads_values(model: type) -> bool:
+    """Whether custom code reads a model's values, and no engine of a family does."""
+    names = {name for base in custom_classes(model) for name in vars(base)}
+    has_family = vars(model).get("family") is not None
+    return not has_family and not names.isdisjoint(("apply", "step", "action", "init"))
+
+
 @cache
 def takes_plain_values(model: type) -> bool:
-    """Whether a model has custom code that reads values, and that code does not expect markers."""
-    members = [item for base in custom_classes(model) for item in vars(base).items()]
-    if vars(model).get("family") is not None:  # the engines of a family read its actions
-        return False
-    if not any(name in ("apply", "step", "action", "init") for name, _ in members):
-        return False
-    visited: set[int] = set()
-    return not any(_refers_to_markers(member, visited) for _, member in members)
+    """Whether custom code reads a model's values, and does not expect markers."""
+    members = [member for base in custom_classes(model) for member in vars(base).values()]
+    return reads_values(model) and not _refers_to_markers(members, set())
 
 
 def _refers_to_markers(thing: Any, visited: set[int]) -> bool:
@@ -152,18 +153,33 @@ def _refers_to_markers(thing: Any, visited: set[int]) -> bool:
         parts = [*thing, *thing.values()]
     elif isinstance(thing, list | tuple | set | frozenset):
         parts = [*thing]
-    elif isinstance(thing, FunctionType) and not thing.__module__.startswith("splitbrain."):
+    elif isinstance(thing, FunctionType) and not str(thing.__module__).startswith(
+        "splitbrain."
+    ):
         for code in _nested_code(thing.__code__):
-            texts = {text for text in code.co_consts if isinstance(text, str)}
-            if "Frozen" in code.co_names or (
-                texts & _MARKER_TEXTS and _TO_TEXT & {*code.co_names}
-            ):
+            if "Frozen" in code.co_names or _compares_marker_text(code):
                 return True
             parts += [thing.__globals__.get(name) for name in code.co_names]
-        parts += [cell.cell_contents for cell in thing.__closure__ or ()]
+        with suppress(ValueError):  # a variable of the closure has no value yet
+            parts += [cell.cell_contents for cell in thing.__closure__ or ()]
     elif callable(thing) and hasattr(thing, "__wrapped__"):
         parts = [thing.__wrapped__]
     return any(_refers_to_markers(part, visited) for part in parts)
+
+
+def _compares_marker_text(code: CodeType) -> bool:
+    """Whether the code has a test such as ``str(value) == "true"``, which no boolean passes."""
+    if {"str", "repr"}.isdisjoint(code.co_names) or "lower" in code.co_names:
+        return False
+    instructions = list(dis.get_instructions(code))
+    return any(
+        call.opname == "CALL"
+        and text.argval in ("true", "false")
+        and test.opname == "COMPARE_OP"
+        for call, text, test in zip(
+            instructions, instructions[1:], instructions[2:], strict=False
+        )
+    )
 
 
 def _nested_code(code: CodeType) -> Iterator[CodeType]:

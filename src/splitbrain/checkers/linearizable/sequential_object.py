@@ -70,7 +70,7 @@ class SequentialObject:
     initial: Any = None
     ordered_by: str | None = None
     family: str | None = None
-    _needs_markers = False
+    _swaps_values = False
 
     def __init__(self, *, initial: Any = None) -> None:
         """``initial``: another first state than that of the class."""
@@ -86,7 +86,7 @@ class SequentialObject:
     def has_plain_values(self) -> bool:
         """Whether this model receives plain values; see ``plain_values``."""
         model: type = type(self)
-        return not self._needs_markers and takes_plain_values(model)
+        return takes_plain_values(model) != self._swaps_values
 
     def apply(self, state: Any, f: str, value: Any) -> tuple[Any, Any] | None:
         """The next state and the result of an operation; None: it cannot happen in this state.

@@ -105,6 +105,15 @@ def without_versions(history: History, field: str) -> History:
             value = rest.get("value") if rest.keys() <= {"value"} else rest
             ext = {**(op.ext or {}), field: op.value[field]}
             changed[op.index] = msgspec.structs.replace(op, value=value, ext=ext)
+    for op in history:
+        if op.f == "drain" and isinstance(op.value, list):
+            elements = [
+                item["value"]
+                if isinstance(item, dict) and item.keys() == {"value", field}
+                else item
+                for item in op.value
+            ]
+            changed[op.index] = msgspec.structs.replace(op, value=elements)
     return with_replaced(history, changed)
 
 

@@ -60,6 +60,12 @@ def has_request_ids(history: History) -> bool:
     )
 
 
+def without_request_ids(history: History) -> History:
+    """The history without the values of requests, unless they are maps."""
+    requests = (op for op, _ in history.invocations() if not isinstance(op.value, dict))
+    return with_replaced(history, {op.index: replace(op, value=None) for op in requests})
+
+
 def with_owners_of_responses(history: History) -> History:
     """The history with the owner in each request, if responses name owners that requests do not.
 
@@ -71,6 +77,10 @@ def with_owners_of_responses(history: History) -> History:
     """
     stated = [(invoke, _stated_owner(end)) for invoke, end in succeeded(history)]
     stated = [(invoke, owner) for invoke, owner in stated if owner is not None]
+    if not stated and has_request_ids(history):
+        ids = [requested_owner(invoke) for invoke, _ in history.invocations()]
+        if len(set(ids)) == len(ids):  # no value is used twice, so none is an owner
+            return without_request_ids(history)
     if all(owner == requested_owner(invoke) for invoke, owner in stated):
         return history
     names = set() if has_request_ids(history) else {owner for _, owner in stated}

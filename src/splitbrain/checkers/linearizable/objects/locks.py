@@ -9,8 +9,6 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from typing import Any, Final
 
-from msgspec.structs import replace
-
 from splitbrain.checkers.linearizable.model import Action, State
 from splitbrain.checkers.linearizable.objects.bundled import BundledObject
 from splitbrain.checkers.linearizable.objects.lock_values import (
@@ -21,6 +19,7 @@ from splitbrain.checkers.linearizable.objects.lock_values import (
     require_known_entries,
     with_fences_as_entries,
     with_owners_of_responses,
+    without_request_ids,
 )
 from splitbrain.checkers.linearizable.responses import (
     excerpt,
@@ -31,7 +30,6 @@ from splitbrain.checkers.linearizable.responses import (
 )
 from splitbrain.checkers.linearizable.sequential_object import ANY, SequentialObject
 from splitbrain.errors import BadOperation, RequestError
-from splitbrain.history.contradictions import with_replaced
 from splitbrain.history.history import History
 from splitbrain.history.op import Op
 
@@ -292,10 +290,9 @@ class Semaphore(Mutex):
 
     def split(self, history: History) -> Mapping[Any, History]:
         """Each key is a semaphore of its own.  The id of a request is not a number of permits."""
-        if has_request_ids(history):
-            ids = (op for op, _ in history.invocations() if not isinstance(op.value, dict))
-            history = with_replaced(history, {op.index: replace(op, value=None) for op in ids})
-        return super().split(history)
+        return super().split(
+            without_request_ids(history) if has_request_ids(history) else history
+        )
 
     def _check_entries(self, op: Op) -> None:
         self._check_fence(op)

@@ -8,13 +8,13 @@ from typing import Any, Final
 from splitbrain.checkers.linearizable.model import Action, NilReads, State
 from splitbrain.checkers.linearizable.objects.bundled import BundledObject
 from splitbrain.checkers.linearizable.responses import (
+    excerpt,
     is_acknowledgement,
     require_no_argument,
     succeeded,
     unusable,
 )
 from splitbrain.checkers.linearizable.sequential_object import ANY
-from splitbrain.errors import BadOperation
 from splitbrain.history.history import Frozen, History, freeze
 from splitbrain.history.op import Op
 
@@ -71,9 +71,8 @@ class SequentialSet(BundledObject):
             return f, None, frozenset(result)
         is_boolean = freeze(result) in _BOOLEANS
         if f == "contains" and not is_boolean:
-            raise BadOperation(
-                completion or invoke, f"contains returns true or false, not {result!r}"
-            )
+            remedy = f"contains returns true or false, not {excerpt(result)}"
+            raise unusable(completion or invoke, self.name, remedy)
         is_echo = f != "contains" and freeze(result) == freeze(element)
         return f, element, result if is_boolean and not is_echo else ANY
 
