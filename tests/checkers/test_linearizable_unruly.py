@@ -33,6 +33,7 @@ MIXES = {
         (*QUEUE[:2], "drain"),
     ],
     "unordered-queue": [QUEUE, (*QUEUE, "dequeue"), (*QUEUE, "drain"), (*QUEUE[:2], "drain")],
+    "priority-queue": [QUEUE, (*QUEUE, "dequeue"), (*QUEUE, "drain")],
     "stack": [("push", "pop"), ("push", "push", "pop")],
     "sequential-set": [
         ("add", "remove", "contains"),
@@ -56,6 +57,8 @@ class PlainObject:
     def take(self):
         if not self.items:
             return None
+        if self.name == "priority-queue":
+            return self.items.pop(self.items.index(min(self.items)))
         position = {"fifo-queue": 0, "stack": -1}.get(self.name)
         return self.items.pop(
             self.stream.randrange(len(self.items)) if position is None else position
@@ -103,6 +106,8 @@ def argument(stream, f, number, values):
         )
     if f in ("remove", "contains"):
         return stream.randrange(values or number + 1)
+    if f == "enqueue" and not values:
+        return number * 7 % 11
     return element if f in ("enqueue", "push", "add") else None
 
 
@@ -179,6 +184,8 @@ def compare(name, seeds):
         assert expected == VALID or not is_correct, f"{name}, seed {seed}"
         if name == "kv":
             outcomes = outcomes_of(calls, model)
+        elif name == "priority-queue":
+            outcomes = [check_wgl(calls, model, UNLIMITED)]
         else:
             outcomes = [
                 check_wgl(calls, model, UNLIMITED),

@@ -12,7 +12,7 @@ placed calls, state), and backtracks from one that it has visited.  Three change
 - **Step table.**  Each step of the model is computed once.
 
 A call that changes nothing, such as a read, is placed as soon as it is possible, without a branch:
-placing it later is never easier.
+placing it later is never easier.  A model may postpone crashed calls by ``is_needed_now``.
 
 Calls of one client may overlap if its clock was too coarse (``coarse_clocks``), or if they are the
 steps of a drain.  They are still placed in their order.
@@ -55,6 +55,7 @@ class _Search:
         self.counts = Counts(len(self.crashed))
         self.step = cache(model.step)
         self.observing_kinds = observing_kinds(model)
+        self.is_needed_now = getattr(model, "is_needed_now", None)
         self.latest_horizon = -1
         """The latest event before which all calls that had ended were placed."""
         self.previous_of_client = _overlapping_predecessors(self.completed)
@@ -125,6 +126,9 @@ class _Search:
         for action_number, (action, same_calls) in enumerate(self.crashed.items()):
             used_count = self.counts.get(used, action_number)
             can_begin = used_count < len(same_calls) and same_calls[used_count].begin <= horizon
+            if can_begin and self.is_needed_now is not None:
+                next_actions = (self.completed[position].action for position in ready)
+                can_begin = self.is_needed_now(state, action, next_actions)
             new_state = self.step(state, action) if can_begin else None
             if new_state is not None and new_state != state:
                 new_node = (*node[:2], new_state, self.counts.add(used, action_number))

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Any
 
 from splitbrain.checkers.linearizable.model import Action, State
@@ -174,6 +174,19 @@ class PriorityQueue(FifoQueue):
         if remaining is None:
             return None
         return ((priority, remaining), *state[1:]) if remaining else state[1:]
+
+    def is_needed_now(self, state: Any, action: Action, next_actions: Iterable[Action]) -> bool:
+        """Whether a call of unknown outcome may have to take effect before one of the next calls.
+
+        Such an enqueue can wait for the dequeue that returns its element.  Such a dequeue can wait
+        until the least element is in the way of another dequeue.
+        """
+        results = [result for f, _, result in next_actions if f == "dequeue"]
+        if action[0] == "enqueue":
+            return action[1] in results
+        return None in results or any(
+            priority == _priority(result) for result in results for priority, _ in state[1:]
+        )
 
     def action(self, invoke: Op, completion: Op | None) -> Action | None:
         """As of other queues; priorities are numbers."""
