@@ -342,10 +342,8 @@ def checked_row(checked: Checked) -> dict[str, Any]:
     )
     checks = {"notes": list(checked.notes), "undecided": list(checked.result.undecided)}
     stats = checked.result.stats
-    if (
-        "witness" in stats
-    ):  # only for files; the witness of a run is in the stats of its checkers
-        checks["witness"] = stats["witness"]
+    # Only files have these at the top; for a run they are in the stats of its checkers.
+    checks |= {name: stats[name] for name in ("witness", "missing_writes") if name in stats}
     return {"path": str(checked.path), **row, **checks}
 
 

@@ -83,6 +83,7 @@ class VerdictOutput(msgspec.Struct, frozen=True, kw_only=True):
         notes: for ``check``: what was left out, or assumed where the file does not say.
         undecided: for ``check``: what was left open, such as each key over the budget, with the reason.
         witness: for ``check --witness`` of a file: an order of each key that explains all results.
+        missing_writes: for ``check --txn``: how many acknowledged writes the last reads are missing.
         problems: for an error in a drill's file: each mistake with its line.
     """
 
@@ -103,6 +104,7 @@ class VerdictOutput(msgspec.Struct, frozen=True, kw_only=True):
     notes: tuple[str, ...] | msgspec.UnsetType = msgspec.UNSET
     undecided: tuple[str, ...] | msgspec.UnsetType = msgspec.UNSET
     witness: tuple[Mapping[str, Any], ...] | msgspec.UnsetType = msgspec.UNSET
+    missing_writes: int | msgspec.UnsetType = msgspec.UNSET
     problems: tuple[Mapping[str, Any], ...] | msgspec.UnsetType = msgspec.UNSET
 
 

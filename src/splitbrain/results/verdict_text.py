@@ -137,7 +137,7 @@ _NOUNS: Final[Mapping[str, tuple[str, str]]] = {
     "write-overlap": ("overlapping writes", ""),
 }
 """Kinds whose names are no nouns: the words before the key, and those after it."""
-_OBJECT: Final = re.compile(r"(key|lock|queue|counter|group|pair) (.+?): ")
+_OBJECT: Final = re.compile(r"(key|lock|queue|counter|group|pair|account) (.+?): ")
 """The beginning of an explanation that names the object concerned."""
 _UNDECIDED_OBJECT: Final = re.compile(r'(key ".*?"|[^":]+): ')
 """The beginning of an entry of ``undecided`` that is followed by the reason."""

@@ -21,15 +21,13 @@ from typing import Any, Final, Literal, NamedTuple
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.durability.data_types import Write
 from splitbrain.checkers.durability.ledger import Durability, FinalRead, Ledger
-from splitbrain.checkers.result_text import LISTED_MAX, anomaly, result, show, unknown, when
+from splitbrain.checkers.result_text import LISTED_MAX, anomaly, result, unknown, when
 from splitbrain.checkers.verdict import Anomaly, Checker, Result
-from splitbrain.history.history import History, freeze
+from splitbrain.history.history import History
 from splitbrain.history.op import NEMESIS
 
 DURABILITY: Final = "durability"
 """The name of the checker in a run's result."""
-
-_VALUE_TEXT_MAX: Final = 60
 
 
 class _MissingWrite(NamedTuple):
@@ -154,15 +152,9 @@ def _lost_write(ledger: Ledger, entry: _MissingWrite) -> Anomaly:
     _, key, write, read, present_on = entry
     assert write.end is not None
     durability = ledger.durability
-    value = show(freeze(read.value))
-    if len(value) > _VALUE_TEXT_MAX:
-        value = f"{value[: _VALUE_TEXT_MAX // 2]}...{value[-_VALUE_TEXT_MAX // 2 :]}"
-    action = durability.data_type.describe(ledger.keys[key], write, read.value)
-    text = (
-        f"{durability.name_key(key)}: process {write.invoke.process} {action}, which was acknowledged "
-        f"at {when(write.end)}, but the final read on {read.invoke.node} at {when(read.end)} "
-        f"returned {value}"
-    )
+    read_text = f"the final read on {read.invoke.node} at {when(read.end)}"
+    explanation = durability.data_type.explain(ledger.keys[key], write, read_text, read.value)
+    text = f"{durability.name_key(key)}: {explanation}"
     if present_on:
         text += f"; {present_on[0]} has the write, and {read.invoke.node} has later writes"
     anomaly_key = key[0] if isinstance(key, tuple) else key

@@ -12,6 +12,7 @@ from typing import Any, Final
 
 import msgspec
 
+from splitbrain.checkers.result_text import show, when
 from splitbrain.history.history import freeze
 from splitbrain.history.op import Op
 
@@ -61,9 +62,9 @@ class DataType:
         """The write that began last among those that the value certainly contains."""
         return None
 
-    def describe(self, key: KeyHistory, write: Write, value: Any) -> str:
-        """What the client did, as the rest of a sentence that begins with "process 3"."""
-        return f"wrote {write.value}"
+    def explain(self, key: KeyHistory, write: Write, read: str, value: Any) -> str:
+        """A sentence that reports the loss; ``read`` names the read, and ``value`` is its result."""
+        return f"{_acknowledged(write, 'wrote')}, but {read} returned {show(freeze(value))}"
 
 
 class Elements(DataType):
@@ -77,8 +78,8 @@ class Elements(DataType):
         present = _elements(value)
         return _last_begun(write for write in key.writes if write.value in present)
 
-    def describe(self, key: KeyHistory, write: Write, value: Any) -> str:
-        return f"added {write.value}"
+    def explain(self, key: KeyHistory, write: Write, read: str, value: Any) -> str:
+        return f"{_acknowledged(write, 'added')}, but it is missing from {read}"
 
 
 class Register(DataType):
@@ -153,11 +154,20 @@ class Balance(DataType):
         last = _last_begun(write for write in key.writes if write.end)
         return [] if last is None else [last]
 
-    def describe(self, key: KeyHistory, write: Write, value: Any) -> str:
-        return f"made the last of the transfers that should leave {self._expected(key)}"
+    def explain(self, key: KeyHistory, write: Write, read: str, value: Any) -> str:
+        text = f"the acknowledged transfers leave {self._expected(key)}, but {read} returned {value}"
+        if any(other.end is None for other in key.writes):
+            text += ", which the transfers of unknown outcome cannot explain"
+        return text
 
     def _expected(self, key: KeyHistory) -> int:
         return self._opening + sum(int(write.value) for write in key.writes if write.end)
+
+
+def _acknowledged(write: Write, verb: str) -> str:
+    assert write.end is not None
+    action = f"process {write.invoke.process} {verb} {show(write.value)}"
+    return f"{action}, which was acknowledged at {when(write.end)}"
 
 
 def _elements(value: Any) -> set[Any]:
