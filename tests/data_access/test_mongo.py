@@ -2,20 +2,29 @@
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
+import threading
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
+import bson
 import pymongo
 import pytest
-from pymongo.errors import DuplicateKeyError, OperationFailure, PyMongoError
+from pymongo import WriteConcern
+from pymongo.errors import DuplicateKeyError, ExecutionTimeout, OperationFailure, PyMongoError
 
 from splitbrain.data_access.mongo import MongoServer
 from splitbrain.data_access.serving import ServerOptions
+from splitbrain.data_access.tables import Tables
+from splitbrain.data_access.transactions import SNAPSHOT
 from splitbrain.errors import Definite, Undetermined
 from tests.certificates import certificate
 
-from .conftest import APPLIED, MemoryClient, served
+from .conftest import APPLIED, MemoryClient, MemoryTxn, served
+from .mongo_comparison import Connection
 
 Documents = Any
 
@@ -45,6 +54,107 @@ def test_documents_are_found_changed_and_deleted(stock: Documents) -> None:
     with pytest.raises(DuplicateKeyError):
         stock.insert_one({"_id": 1.0})
     assert stock.database.list_collection_names() == ["stock"]
+
+
+def test_a_stored_field_with_a_dollar_sign_can_be_read_and_deleted(
+    stock: Documents, memory: MemoryClient
+) -> None:
+    async def store_directly() -> None:
+        tables = Tables(await memory.begin(SNAPSHOT))
+        tables.put(await tables.table(("shop", "stock")), {"_id": 3, "$x": 1})
+        await tables.flush()
+        await tables.txn.commit()
+
+    asyncio.run(store_directly())
+    stock.insert_one({"_id": 4, "$x": 2})
+    assert list(stock.find({"n": None})) == [{"_id": 3, "$x": 1}, {"_id": 4, "$x": 2}]
+    assert stock.delete_many({"n": None}).deleted_count == 2
+    assert stock.count_documents({}) == 2
+
+
+def test_true_is_not_one(stock: Documents) -> None:
+    assert stock.update_one({"_id": 1}, {"$set": {"n": True}}).modified_count == 1
+    assert stock.delete_many({"n": 1}).deleted_count == 0
+    assert stock.find_one({"_id": 1})["n"] is True
+
+
+def test_drop_is_rejected_in_a_transaction(stock: Documents) -> None:
+    with stock.database.client.start_session() as session:
+        session.start_transaction()
+        with pytest.raises(OperationFailure, match="not supported in a transaction") as error:
+            stock.drop(session=session)
+        session.abort_transaction()
+    assert (error.value.code, stock.count_documents({})) == (263, 2)
+
+
+def test_a_snapshot_session_never_sees_a_later_write(stock: Documents) -> None:
+    with stock.database.client.start_session(snapshot=True) as session:
+        assert stock.count_documents({}, session=session) == 2
+        stock.insert_one({"_id": 3})
+        with pytest.raises(OperationFailure, match=r"snapshot session .* is not supported"):
+            stock.count_documents({}, session=session)
+
+
+def test_a_write_that_is_too_large_is_not_retryable(
+    stock: Documents, memory: MemoryClient
+) -> None:
+    memory.fail[:] = [Definite("too-large", "")]
+    with pytest.raises(OperationFailure, match="max-entry-bytes") as error:
+        stock.insert_one({"_id": 3})
+    assert (error.value.code, error.value.details.get("errorLabels")) == (10334, None)
+
+
+def test_a_write_that_exceeds_its_time_limit_changes_nothing(
+    stock: Documents, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(MemoryTxn, "lock", lambda *_: asyncio.sleep(600))
+    monkeypatch.setattr(MemoryTxn, "batch_get", MemoryTxn.lock)
+    with pytest.raises(ExecutionTimeout):
+        stock.database.command("insert", "stock", documents=[{"_id": 3}], maxTimeMS=10)
+    assert stock.count_documents({}) == 2
+
+
+def test_an_abort_that_overtakes_the_first_write_does_not_commit_it(
+    stock: Documents, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    is_writing, put = threading.Event(), MemoryTxn.put
+
+    async def slow_put(txn: MemoryTxn, key: bytes, value: bytes) -> None:
+        is_writing.set()
+        await asyncio.sleep(0.3)
+        await put(txn, key, value)
+
+    monkeypatch.setattr(MemoryTxn, "put", slow_put)
+    session = {"lsid": {"id": bson.Binary(bytes(16), 4)}, "txnNumber": bson.Int64(1)}
+    session["autocommit"] = False
+    insert = {"insert": "stock", "documents": [{}], "$db": "shop", "startTransaction": True}
+    port = stock.database.client.address[1]
+    with (
+        contextlib.closing(Connection(port)) as one,
+        contextlib.closing(Connection(port)) as other,
+        ThreadPoolExecutor() as pool,
+    ):
+        pool.submit(one.run, insert | session)
+        assert is_writing.wait(60)
+        assert other.run({"abortTransaction": 1, "$db": "admin", **session})["ok"]
+    assert stock.count_documents({}) == 2
+
+
+def test_a_restarted_server_does_not_repeat_or_forget_writes(memory: MemoryClient) -> None:
+    def run(command: dict[str, Any], number: int) -> dict[str, Any]:
+        session = {"lsid": {"id": bson.Binary(bytes(16), 4)}, "txnNumber": bson.Int64(number)}
+        with (
+            served(memory, MongoServer(memory).serve) as port,
+            contextlib.closing(Connection(port)) as connection,
+        ):
+            return connection.run(command | session)
+
+    insert = {"insert": "c", "documents": [{"_id": 1}]}
+    commit = {"commitTransaction": 1, "$db": "admin", "autocommit": False}
+    assert run(insert, 5) == {"n": 1, "ok": 1}
+    assert [run(command, 4)["code"] for command in (insert, commit)] == [225, 225]
+    assert run({"insert": "c", "documents": [{"_id": 2}]}, 5)["code"] == 117
+    assert run(insert, 5) == {"n": 1, "ok": 1}
 
 
 def test_a_login_needs_the_password_and_tls(memory: MemoryClient, tmp_path: Path) -> None:
@@ -119,15 +229,23 @@ def test_a_transaction_without_an_answer_happens_once(
             59,
             "no such command: 'createIndexes'; there are",
         ),
-        (lambda stock: list(stock.find({"$where": "1"})), 238, r"\$where operator is not"),
+        (lambda stock: list(stock.find({"$where": "1"})), 238, r"\$where is not supported"),
         (lambda stock: list(stock.find({"n": {"$no": 1}})), 2, r"unknown operator: \$no"),
         (lambda stock: list(stock.aggregate([{"$out": "x"}])), 238, r"\$out is not supported"),
         (
             lambda stock: list(stock.find().hint("n")),
             40415,
-            "'hint' is not supported; there are",
+            "'hint' is not supported",
         ),
-        (lambda stock: stock.insert_one({"_id": []}), 2, "cannot be in a primary key"),
+        (lambda stock: stock.insert_one({"_id": []}), 53, "cannot be of type array"),
+        (lambda stock: stock.insert_many([{}, {"_id": 1.5}]), 2, "cannot be in a primary key"),
+        (lambda stock: stock.insert_one({"a": bson.DatetimeMS(2**60)}), 238, "a date outside"),
+        (lambda stock: stock.find_one({"s": {"$regex": r"\p{L}"}}), 238, "regular expression"),
+        (
+            lambda stock: stock.with_options(write_concern=WriteConcern(w=5)).delete_many({}),
+            238,
+            "w with 5 is not supported",
+        ),
         (lambda stock: stock.update_one({}, [{"$set": {"n": 1}}]), 238, "use operators"),
         (lambda stock: stock.database.command("insert", "x"), 2, "a field is missing"),
     ],
@@ -158,7 +276,12 @@ def test_a_table_of_sql_takes_documents_with_its_columns(memory: MemoryClient) -
         key = {"a": 1, "b": "x"}
         assert client.test.t.find_one({"_id": key}) == {"_id": key, "n": 5}
         client.test.t.insert_one({"_id": {"a": 2, "b": "y"}, "n": 6})
-        for fields in ({"m": 1}, {"n": "six"}, {}):
+        assert client.test.t.count_documents({"_id": {"a": 2.0, "b": "y"}}) == 1
+        other_ids = ({"b": "", "a": 3}, {"a": 3, "b": "", "c": 1}, 3)
+        for fields in (
+            *({"m": 1}, {"n": "six"}, {}, {"n": True}, {"n": 1, "a": 4}),
+            *({"_id": other, "n": 1} for other in other_ids),
+        ):
             with pytest.raises(PyMongoError):
                 client.test.t.insert_one({"_id": {"a": 3, "b": ""}, **fields})
         cursor.execute("SELECT * FROM t")

@@ -1,32 +1,53 @@
 """Documents as rows of a table, and rows as documents.
 
-An SQL table is a collection, too.  Its documents have the table's columns, and its primary key as
+An SQL table is also a collection.  Its documents have the table's columns, and its primary key as
 ``_id``: the value, or for several columns a document of them.
 """
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
-from splitbrain.data_access.columns import indexed, stored
-from splitbrain.data_access.documents import BAD_VALUE, INVALID_DOCUMENT, Document, MongoError
+import bson
+
+from splitbrain.data_access.columns import stored
+from splitbrain.data_access.mql.errors import (
+    BAD_VALUE,
+    INVALID_DOCUMENT,
+    MongoError,
+    Unsupported,
+)
+from splitbrain.data_access.mql.updates import check_id_type
+from splitbrain.data_access.mql.values import (
+    DOCUMENT_BYTES_MAX,
+    Document,
+    as_integer,
+    depth_of,
+    plain,
+    sort_key,
+    type_of,
+)
 from splitbrain.data_access.tables import Column, Row, Table
 
 __all__ = ["document_of", "key_of", "keys_of", "row_of"]
 
-_TYPES: Final[Mapping[str, tuple[type, ...]]] = {
-    "integer": (int,),
-    "double": (int, float),
-    "text": (str,),
-    "bytes": (bytes,),
+_TYPES: Final[Mapping[str, tuple[str, ...]]] = {
+    "integer": ("int", "long"),
+    "double": ("int", "long", "double"),
+    "text": ("string",),
+    "bytes": ("binData",),
 }
+_DEPTH_MAX: Final = 180
+_TOO_DEEP, _TOO_LARGE = 15, 10334
 
 
 def document_of(table: Table, row: Row) -> Document:
     """The row as a document."""
-    if table.key == ("_id",):
-        return row
+    if not table.columns:
+        document: Document = plain(row)
+        return document
     key = {name: row[name] for name in table.key}
     other_fields = {name: value for name, value in row.items() if name not in key}
     return {"_id": key if len(key) > 1 else next(iter(key.values())), **other_fields}
@@ -36,56 +57,64 @@ def row_of(table: Table, document: Document) -> Row:
     """The document as a row.
 
     Raises:
-        MongoError: the table has no such columns.
+        MongoError: the document cannot be stored, or the table has no such columns.
         SqlError: a value does not fit.
     """
     if not table.columns:
+        _check_storable(document)
         return document
-    key = document["_id"]
-    fields = {
-        **document,
-        **(dict(zip(table.key, [key], strict=False)) if len(table.key) == 1 else key),
-    }
-    if table.key != ("_id",):
-        del fields["_id"]
-    names = [column.name for column in table.columns]
-    unknown_names = [name for name in fields if name not in names]
-    if unknown_names:
+    key = document["_id"] if len(table.key) > 1 else {table.key[0]: document["_id"]}
+    if not isinstance(key, dict) or tuple(key) != table.key:
         raise MongoError(
-            INVALID_DOCUMENT,
-            f"the table has no column {unknown_names[0]!r}; it has {', '.join(names)}",
+            INVALID_DOCUMENT, f"_id must have the fields {', '.join(table.key)}, in this order"
         )
+    names = [column.name for column in table.columns if column.name not in key]
+    for name in document:
+        if name not in names and name != "_id":
+            raise MongoError(
+                INVALID_DOCUMENT,
+                f"the table has no field {name!r:.60}; it has {', '.join(('_id', *names))}",
+            )
+    fields = {**document, **key}
     return {
         column.name: _stored_value(column, fields.get(column.name, column.default))
         for column in table.columns
     }
 
 
+def _check_storable(document: Document) -> None:
+    check_id_type(document["_id"])
+    if depth_of(document) > _DEPTH_MAX:
+        raise MongoError(_TOO_DEEP, f"the document exceeds {_DEPTH_MAX} levels of nesting")
+    if len(bson.encode(document)) > DOCUMENT_BYTES_MAX:
+        raise Unsupported("a document of more than 16 MiB", code=_TOO_LARGE)
+    if bson.Timestamp(0, 0) in document.values():
+        raise Unsupported("an empty timestamp, which MongoDB replaces by the current time,")
+
+
 def _stored_value(column: Column, value: Any) -> Any:
-    """The value as SQL stores it; as in MongoDB, a value of another type is not converted."""
-    if value is not None and not isinstance(value, _TYPES[column.kind]):
-        raise MongoError(
-            INVALID_DOCUMENT, f"{column.name!r} takes {column.sql_type}, not {value!r:.60}"
-        )
-    return stored(column, value)
+    """The value as SQL stores it, provided that it still equals the value that was given."""
+    if value is None or type_of(value) in _TYPES.get(column.kind, ()):
+        result = stored(column, bytes(value) if isinstance(value, bytes) else value)
+        if sort_key(result) == sort_key(value):
+            return result
+    raise MongoError(
+        INVALID_DOCUMENT, f"{column.name!r} takes {column.sql_type}, not {value!r:.60}"
+    )
 
 
 def keys_of(table: Table, ids: Sequence[Any]) -> list[bytes]:
-    """The keys of documents with these values of ``_id``, without values that no document can have."""
-    keys = []
+    """In ascending order, the keys at which documents with these values of ``_id`` can be."""
+    keys = set()
     for value in ids:
-        key_fields = (
-            value if len(table.key) > 1 and isinstance(value, dict) else {table.key[0]: value}
-        )
-        values = [key_fields.get(name) for name in table.key]
-        if table.columns:
-            values = [
-                indexed(table.columns, name, value)
-                for name, value in zip(table.key, values, strict=True)
-            ]
-        if None not in values:
-            keys.append(key_of(table, values))
-    return keys
+        is_compound = len(table.key) > 1 and isinstance(value, dict)
+        parts = [value.get(name) for name in table.key] if is_compound else [value]
+        integers = map(as_integer, parts)
+        with contextlib.suppress(ValueError):  # no document has such a key
+            keys.add(
+                table.start(p if n is None else n for p, n in zip(parts, integers, strict=True))
+            )
+    return sorted(keys)
 
 
 def key_of(table: Table, values: Sequence[Any]) -> bytes:
@@ -93,4 +122,4 @@ def key_of(table: Table, values: Sequence[Any]) -> bytes:
     try:
         return table.start(values)
     except ValueError as error:
-        raise MongoError(BAD_VALUE, f"_id: {error}") from None
+        raise Unsupported("this _id", str(error), BAD_VALUE) from None

@@ -1,17 +1,24 @@
-"""MongoDB's queries and updates, on documents in memory.
-
-mongomock executes them, on collections that need no server: the documents that a command may match are
-inserted into one.  What mongomock does not support is refused.
-"""
+"""MongoDB's queries, aggregations and updates as single calls on documents in memory."""
 
 from __future__ import annotations
 
-import contextlib
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from typing import Any, Final, TypeAlias
+from collections.abc import Iterable, Sequence
+from typing import Any
 
-import mongomock
-from pymongo.errors import OperationFailure
+import bson
+
+from splitbrain.data_access.mql.errors import (
+    BAD_VALUE,
+    INVALID_DOCUMENT,
+    MongoError,
+    Unsupported,
+)
+from splitbrain.data_access.mql.paths import compile_sort
+from splitbrain.data_access.mql.pipelines import compile_pipeline
+from splitbrain.data_access.mql.projections import compile_projection
+from splitbrain.data_access.mql.queries import compile_query, conjuncts
+from splitbrain.data_access.mql.updates import Update
+from splitbrain.data_access.mql.values import Document
 
 __all__ = [
     "BAD_VALUE",
@@ -24,38 +31,6 @@ __all__ = [
     "equal_ids",
     "ordered",
 ]
-
-Document: TypeAlias = Mapping[str, Any]
-
-BAD_VALUE: Final = 2
-INVALID_DOCUMENT: Final = 121
-_NOT_IMPLEMENTED: Final = 238
-_STAGES: Final = (
-    "$match",
-    "$group",
-    "$sort",
-    "$skip",
-    "$limit",
-    "$project",
-    "$count",
-    "$unwind",
-)
-"""The supported stages of aggregations; others read other collections, which are not here."""
-
-
-class MongoError(Exception):
-    """A command was refused, and has changed nothing.
-
-    Attributes:
-        code: one of MongoDB's.
-        labels: tell drivers what they may retry.
-    """
-
-    def __init__(self, code: int, message: str, *labels: str) -> None:
-        super().__init__(code, message)
-        self.code = code
-        self.message = message
-        self.labels = labels
 
 
 def chosen(
@@ -75,46 +50,32 @@ def chosen(
     Raises:
         MongoError: the query is invalid, or not supported.
     """
-    with _mongo_errors():
-        cursor = _collection(documents).find(query, projection or None)
-        if sort:
-            cursor = cursor.sort(list(sort.items()))
-        return list(map(ordered, cursor.skip(skip).limit(abs(limit))))
+    matches = [*filter(compile_query(query), documents)]
+    if sort:
+        matches = compile_sort(sort)(matches)
+    matches = matches[skip:][: abs(limit) or None]
+    if projection:
+        return [*map(compile_projection(projection, in_find=True), matches)]
+    return matches
 
 
 def aggregated(documents: Iterable[Document], pipeline: Sequence[Document]) -> list[Document]:
-    """The result of an aggregation over one collection; raises the same."""
-    for stage in pipeline:
-        for name in stage:
-            if name not in _STAGES:
-                raise MongoError(
-                    _NOT_IMPLEMENTED, f"{name} is not supported; there are {', '.join(_STAGES)}"
-                )
-    with _mongo_errors():
-        return list(_collection(documents).aggregate(list(pipeline)))
+    """The result of an aggregation over one collection; raises ``MongoError`` like ``chosen``."""
+    return compile_pipeline(pipeline)([*documents])
 
 
 def changed(
     document: Document | None, query: Document, update: Any, array_filters: Any = None
 ) -> Document:
-    """The document after an update or a replacement; without one, that which an upsert inserts.
+    """The document after an update or a replacement; for None, the one that an upsert inserts.
 
     >>> changed({"_id": 1, "a": 5}, {"a": 5}, {"$inc": {"a": 2}})
     {'_id': 1, 'a': 7}
     """
-    if not isinstance(update, dict):
-        raise MongoError(
-            _NOT_IMPLEMENTED, "an update by a pipeline is not supported; use operators"
-        )
-    collection = _collection([] if document is None else [document])
-    upsert = document is None
-    with _mongo_errors():
-        if any(name.startswith("$") for name in update):
-            collection.update_one(query, update, upsert=upsert, array_filters=array_filters)
-        else:
-            collection.replace_one(query, update, upsert=upsert)
-        result: Document = collection.find_one()
-        return result
+    if array_filters:
+        raise Unsupported("arrayFilters")
+    change = Update(update, query)
+    return with_id(change.insert()) if document is None else change.apply(document)
 
 
 def ordered(document: Document) -> Document:
@@ -122,32 +83,16 @@ def ordered(document: Document) -> Document:
     return {"_id": document["_id"], **document} if "_id" in document else document
 
 
+def with_id(document: Document) -> Document:
+    """The document with ``_id`` as its first field; a new ObjectId if it has none."""
+    return ordered(document) if "_id" in document else {"_id": bson.ObjectId(), **document}
+
+
 def equal_ids(query: Document) -> list[Any] | None:
-    """The values of ``_id`` that a query allows; None: any."""
-    condition = query.get("_id")
-    if not isinstance(condition, dict):
-        return None if condition is None else [condition]
-    if not any(name.startswith("$") for name in condition):
-        return [condition]
-    if "$in" in condition:
-        return list(condition["$in"])
-    return [condition["$eq"]] if "$eq" in condition else None
-
-
-def _collection(documents: Iterable[Document]) -> Any:
-    collection: Any = mongomock.MongoClient().db.documents
-    for document in documents:
-        collection.insert_one(dict(document))
-    return collection
-
-
-@contextlib.contextmanager
-def _mongo_errors() -> Iterator[None]:
-    try:
-        yield
-    except NotImplementedError as error:
-        raise MongoError(_NOT_IMPLEMENTED, f"{error}".partition(" in mongomock")[0]) from None
-    except OperationFailure as error:
-        raise MongoError(error.code or BAD_VALUE, str(error)) from None
-    except (ValueError, TypeError, KeyError, AttributeError) as error:
-        raise MongoError(BAD_VALUE, f"this is no valid query or update: {error}") from None
+    """The values of ``_id`` that a valid query allows; None: any."""
+    for name, operator, operand in conjuncts(query):
+        if name == "_id" and operator in ("$eq", "$in"):
+            values = operand if operator == "$in" else [operand]
+            if not any(isinstance(value, bson.Regex) for value in values):
+                return list(values)
+    return None

@@ -17,6 +17,10 @@ HEADER: Final = 16
 MESSAGE_MOST: Final = 48_000_000
 _REPLY, _QUERY, _MSG = 1, 2004, 2013
 _CHECKSUM, _MORE_TO_COME = 1, 2
+_LENIENT: Final[bson.CodecOptions[dict[str, Any]]] = bson.CodecOptions(
+    datetime_conversion=bson.DatetimeConversion.DATETIME_CLAMP,
+    unicode_decode_error_handler="replace",
+)
 
 
 class Request(msgspec.Struct, frozen=True, kw_only=True):
@@ -27,12 +31,14 @@ class Request(msgspec.Struct, frozen=True, kw_only=True):
         code: the opcode, which decides the form of the reply.
         command: with the documents of its other sections.
         wants_reply: False: a write without acknowledgement.
+        is_exact: False: decoding has altered a value, so the command must be rejected.
     """
 
     number: int
     code: int
     command: dict[str, Any]
     wants_reply: bool = True
+    is_exact: bool = True
 
 
 def size_of(header: bytes) -> int:
@@ -57,36 +63,53 @@ def request(header: bytes, body: bytes) -> Request:
     try:
         if code == _QUERY:
             end = body.index(b"\0", 4)
-            command = bson.decode(body[end + 9 :])
+            [command], is_exact = _decode(body[end + 9 :])
             command.setdefault("$db", body[4:end].decode().partition(".")[0])
-            return Request(number=number, code=code, command=command)
+            return Request(number=number, code=code, command=command, is_exact=is_exact)
         if code == _MSG:
             flags = struct.unpack_from("<I", body)[0]
             end = len(body) - (4 if flags & _CHECKSUM else 0)
-            command = _sections(body[4:end])
-            wants_reply = not flags & _MORE_TO_COME
-            return Request(number=number, code=code, command=command, wants_reply=wants_reply)
-    except (bson.errors.InvalidBSON, struct.error, IndexError) as error:
+            command, is_exact = _sections(body[4:end])
+            return Request(
+                number=number,
+                code=code,
+                command=command,
+                wants_reply=not flags & _MORE_TO_COME,
+                is_exact=is_exact,
+            )
+    except (bson.errors.BSONError, struct.error, IndexError, RecursionError) as error:
         raise ValueError(f"a malformed message: {error}") from None
     raise ValueError(f"a message with the unknown code {code}")
 
 
-def _sections(data: bytes) -> dict[str, Any]:
+def _decode(data: bytes) -> tuple[list[dict[str, Any]], bool]:
+    """Consecutive documents, and whether encoding them gives the same bytes again.
+
+    PyMongo drops duplicate fields, converts deprecated types, and limits dates to the years 1 to 9999.
+    """
+    documents = bson.decode_all(data, _LENIENT)
+    # Each document is nested, because ``encode`` moves a top-level ``_id`` to the front.
+    again = b"".join(bson.encode({"": document})[6:-1] for document in documents)
+    return documents, again == data
+
+
+def _sections(data: bytes) -> tuple[dict[str, Any], bool]:
     command: dict[str, Any] = {}
     sequences: dict[str, Any] = {}
-    offset = 0
+    offset, all_exact = 0, True
     while offset < len(data):
         kind, size = data[offset], struct.unpack_from("<i", data, offset + 1)[0]
         section = data[offset + 1 : offset + 1 + size]
         if size < 5 or len(section) < size or kind > 1:
             raise ValueError("a malformed section")
         if kind == 0:
-            command = bson.decode(section)
+            [command], is_exact = _decode(section)
         else:
             name, _, documents = section[4:].partition(b"\0")
-            sequences[name.decode()] = bson.decode_all(documents)
+            sequences[name.decode()], is_exact = _decode(documents)
+        all_exact &= is_exact
         offset += 1 + size
-    return {**command, **sequences}
+    return {**command, **sequences}, all_exact and command.keys().isdisjoint(sequences)
 
 
 def reply(to: Request, document: dict[str, Any]) -> bytes:
