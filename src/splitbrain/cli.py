@@ -193,7 +193,8 @@ def _run_all(
     help="register, cas-register, kv, multi-register, counter, fifo-queue, unordered-queue, "
     "priority-queue, stack, sequential-set, mutex, lock, reentrant-lock, fenced-lock, semaphore; "
     "set, set-full, bank, long-fork, total-queue, broadcast, g-set, g-counter, pn-counter, kafka, "
-    "unique-ids, echo; another name from `splitbrain list models`, or a custom model from --load.",
+    "unique-ids, echo, write-skew, snapshot-reads, monotonic, versioned; or a custom model from "
+    "--load.",
 )
 @click.option(
     "--txn",

@@ -34,7 +34,6 @@ from splitbrain.history import formats
 from splitbrain.history.contradictions import (
     Contradiction,
     find_contradictions,
-    with_refused_cas,
 )
 from splitbrain.history.copies import plain_file
 from splitbrain.history.event_order import Order, OrderedEvents
@@ -249,7 +248,14 @@ def _result_notes(result: Result, file_model: type[FileModel] | None) -> tuple[s
     levels = f"holds: {holding or 'no level'}" + (
         f"; does not hold: {ruled_out}" if ruled_out else ""
     )
-    return (levels, f"assumed: {'; '.join(result.assumed)}")
+    notes = (levels, f"assumed: {'; '.join(result.assumed)}")
+    missing = result.stats.get("missing_writes")
+    if missing is None:
+        return notes
+    if not missing:
+        return (*notes, "the last reads are missing no acknowledged write")
+    writes = "write" if missing == 1 else "writes"
+    return (*notes, f"the last reads are missing {missing:,} acknowledged {writes}")
 
 
 class _Judgement(msgspec.Struct, frozen=True):
@@ -269,7 +275,6 @@ class _Judge(msgspec.Struct, frozen=True):
     budget: Budget
 
     def __call__(self, history: History) -> Result:
-        history = with_refused_cas(history)
         return judge_history(history, self.catalog, self.budget, model=self.model, **self.given)
 
     def judge_instants(self, history: History) -> tuple[str, Any]:

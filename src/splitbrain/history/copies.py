@@ -20,7 +20,7 @@ import msgspec
 from splitbrain.errors import HostError, MalformedFile
 
 EXPANDED_BYTES_MAX: Final = 1 << 30
-EXPANSION_MAX: Final = 250
+EXPANSION_MAX: Final = 200
 """The limit on decompressed bytes per compressed byte.  Histories usually expand 5 to 30 times."""
 _ANY_EXPANSION_BYTES: Final = 32 << 20
 """Up to this size, a file may expand by any factor."""

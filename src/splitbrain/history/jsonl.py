@@ -23,13 +23,14 @@ from typing import Any, BinaryIO, Final
 
 import msgspec
 
-from splitbrain.errors import HostError
+from splitbrain.errors import HostError, MalformedFile
 from splitbrain.history.event_order import FileEvents, LineAt, order_events
 from splitbrain.history.foreign_json import gather_foreign, value_start
 from splitbrain.history.foreign_times import find_time_field, set_times
 from splitbrain.history.history import History
 from splitbrain.history.op import Op
 from splitbrain.history.text import read_utf8, utf8_of
+from splitbrain.nesting import DEPTH_MAX, NestedTooDeeply, check_json_depth
 
 
 class _HistoryObject(msgspec.Struct):
@@ -47,6 +48,8 @@ _TIME_DECODER: Final = msgspec.json.Decoder(_TimeField)
 _TIME_ARRAY_DECODER: Final = msgspec.json.Decoder(list[_TimeField])
 _OBJECT_DECODER: Final = msgspec.json.Decoder(_HistoryObject)
 _BLOCK: Final = 1 << 22
+_DEPTH_MAX: Final = DEPTH_MAX + 20
+"""A run records its clients' values a few levels down."""
 _JEPSEN_FLAG: Final = re.compile(rb'\?"\s*:')
 """A field such as ``"final?"``, which the decoder of ops would drop."""
 
@@ -174,10 +177,22 @@ def _gather_data(data: bytes, path: str | os.PathLike[str], line_at: LineAt) -> 
             return FileEvents(path=path, ops=ops, line_at=lambda _: None, notes=notes)
         ops, notes = _read_blocks(io.BytesIO(data), path)
         return FileEvents(path=path, ops=ops, line_at=line_at, notes=notes)
+    if _is_too_deep(data):
+        lines = enumerate(data.split(b"\n"), start=1)
+        line = next((number for number, text in lines if _is_too_deep(text)), None)
+        raise MalformedFile(path, line, str(NestedTooDeeply()))
     torn_bytes = _torn_length(data)
     source = gather_foreign(data[: len(data) - torn_bytes], path)
     notes = _torn_line_notes(path, data.count(b"\n") + 1, torn_bytes)
     return msgspec.structs.replace(source, notes=notes + source.notes)
+
+
+def _is_too_deep(data: bytes) -> bool:
+    try:
+        check_json_depth(data, _DEPTH_MAX)
+    except NestedTooDeeply:
+        return True
+    return False
 
 
 def _read_blocks(
@@ -258,7 +273,7 @@ def _torn_length(data: bytes) -> int:
 
 def _ops_of_array(data: bytes) -> tuple[list[Op], tuple[str, ...]]:
     """The ops of an array, or of ``{"history": array}``."""
-    _reject_jepsen_flags(data)
+    _require_own_form(data)
     if not data.startswith(b"["):
         data = bytes(_OBJECT_DECODER.decode(data).history)
     ops, notes = _ARRAY_DECODER.decode(data), tuple[str, ...]()
@@ -273,15 +288,16 @@ def _ops_of_array(data: bytes) -> tuple[list[Op], tuple[str, ...]]:
 
 
 def _ops_of_lines(lines: bytes, strings: dict[str, str]) -> list[Op]:
-    _reject_jepsen_flags(lines)
+    _require_own_form(lines)
     ops = _DECODER.decode_lines(lines)
     if ops and ops[0].time_ns == -1 and b'"time"' in lines:
         _set_times(ops, _TIME_DECODER.decode_lines(lines))
     return _with_shared_strings(ops, strings)
 
 
-def _reject_jepsen_flags(data: bytes) -> None:
-    """Leave a file with such fields to ``foreign_json``, which keeps them."""
+def _require_own_form(data: bytes) -> None:
+    """Leave files to the slower reader if they have flags to keep, or deep nesting to report."""
+    check_json_depth(data, _DEPTH_MAX)
     if _JEPSEN_FLAG.search(data):
         raise msgspec.DecodeError("a field of Jepsen")
 

@@ -20,6 +20,7 @@ from splitbrain.checkers.file_models.base import (
     bad_value,
     excerpt,
     is_integer,
+    is_whole_number,
     require_no_argument,
     require_no_result,
     unless_unobserved,
@@ -84,7 +85,7 @@ class Bank(FileModel):
         if not (
             isinstance(value, Mapping)
             and value.keys() == {"from", "to", "amount"}
-            and is_integer(value["amount"])
+            and is_whole_number(value["amount"])
             and all(type(value[side]) in (int, str) for side in ("from", "to"))
         ):
             raise bad_value(invoke, "a map of two accounts, from and to, and an integer amount")
@@ -150,7 +151,7 @@ def _accounts_of(transfer: Op) -> tuple[str, str]:
 def _are_balances(value: Any) -> bool:
     """Whether a value is a map or list of balances; a balance of nil is an anomaly, not an error."""
     balances = list(value.values()) if isinstance(value, Mapping) else value
-    return isinstance(balances, list) and all(b is None or is_integer(b) for b in balances)
+    return isinstance(balances, list) and all(b is None or is_whole_number(b) for b in balances)
 
 
 FILE_MODELS = {"bank": Bank}

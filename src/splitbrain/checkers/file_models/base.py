@@ -93,6 +93,7 @@ class FileModel:
             history = history.filter(lambda op: op.process == NEMESIS or op.f not in skipped)
             names = " and ".join(skipped)
             context.notes.append(f"the harness's own operations ({names}) are not checked")
+        history = rewritten(history, self._translate(history))
         if has_keys and not self.handles_keys:
             parts = history.by_key().items()
             result = _merge({key: self._check(part, context) for key, part in parts}, context)
@@ -106,6 +107,10 @@ class FileModel:
     def _validate(self, invoke: Op, ok: Op | None) -> None:
         """Raise BadOperation for a malformed operation; ``ok`` is its completion if it succeeded."""
         raise NotImplementedError
+
+    def _translate(self, history: History) -> Mapping[int, Op]:
+        """The events that the run's checker needs in another form, by index."""
+        return {}
 
     def _check(self, history: History, context: Context) -> Result:
         raise NotImplementedError
@@ -175,6 +180,13 @@ def require_no_result(invoke: Op, ok: Op | None) -> None:
 def is_integer(value: Any) -> TypeGuard[int]:
     """Whether a value is an integer; booleans are not."""
     return type(value) is int
+
+
+def is_whole_number(value: Any) -> bool:
+    """Whether a value is an integer, or a number such as 5.0 that is exactly one."""
+    return is_integer(value) or (
+        type(value) is float and value.is_integer() and abs(value) < 2**53
+    )
 
 
 def is_pair(value: Any) -> TypeGuard[Sequence[Any]]:

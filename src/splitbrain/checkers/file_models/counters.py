@@ -6,12 +6,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
+import msgspec
+
 from splitbrain.checkers.counter import CounterChecker
 from splitbrain.checkers.file_models.base import (
     Context,
     FileModel,
     bad_value,
-    is_integer,
+    is_whole_number,
     require_no_argument,
     require_no_result,
 )
@@ -36,13 +40,20 @@ class PnCounter(FileModel):
 
     def _validate(self, invoke: Op, ok: Op | None) -> None:
         if invoke.f == "add":
-            if not is_integer(invoke.value):
+            if not is_whole_number(invoke.value):
                 raise bad_value(invoke, "an integer")
             require_no_result(invoke, ok)
             return
         require_no_argument(invoke, ok)
-        if ok is not None and not is_integer(ok.value):
+        if ok is not None and not is_whole_number(ok.value):
             raise bad_value(ok, "an integer")
+
+    def _translate(self, history: History) -> Mapping[int, Op]:
+        return {
+            op.index: msgspec.structs.replace(op, value=int(op.value))
+            for op in history
+            if type(op.value) is float and is_whole_number(op.value)
+        }
 
     def _check(self, history: History, context: Context) -> Result:
         checker = CounterChecker(

@@ -13,7 +13,7 @@ from typing import Final
 from splitbrain.checkers.convergence import FinalReads
 from splitbrain.checkers.file_models.base import Context, has_flag
 from splitbrain.errors import RequestError
-from splitbrain.history.history import History
+from splitbrain.history.history import UNPAIRED_EVENTS, History
 from splitbrain.history.op import Op
 
 DEFAULT_WAIT_S: Final = 10.0
@@ -42,7 +42,8 @@ def final_reads(history: History, wait_s: float | None, context: Context) -> Fin
         )
     wait = DEFAULT_WAIT_S if wait_s is None else wait_s
     remedy = "--converge-seconds sets that time"
-    if has_times and all(invoke.node and invoke.key is None for invoke, _ in operations):
+    has_nodes = all(invoke.node and invoke.key is None for invoke, _ in operations)
+    if has_times and has_nodes and all(map(_is_known_to_runs, history.nemesis_ops())):
         context.notes.append(
             f"each node's last read is final; it must show what was added {wait:g} s earlier, "
             f"not counting faults; {remedy}"
@@ -71,7 +72,8 @@ def final_reads(history: History, wait_s: float | None, context: Context) -> Fin
     condition = f"at least {wait:g} s after the last add and the last fault"
     if final:
         context.notes.append(
-            f"{len(final)} reads are final because they began {condition}; {remedy}"
+            f"of {len(_last_of_each(reads))} clients' last reads, {len(final)} are final because they "
+            f"began {condition}; {remedy}"
         )
         return FinalReads(final, settled=True)
     context.notes.append(
@@ -79,6 +81,11 @@ def final_reads(history: History, wait_s: float | None, context: Context) -> Fin
         "--converge-seconds 0 makes each client's last read final"
     )
     return FinalReads(_last_of_each(reads), settled=False)
+
+
+def _is_known_to_runs(event: Op) -> bool:
+    """Whether the run's checker understands this event of the nemesis."""
+    return event.f.startswith(("start-", "stop-", "heal-all")) or event.f in UNPAIRED_EVENTS
 
 
 def _is_marked(invoke: Op, end: Op | None) -> bool:

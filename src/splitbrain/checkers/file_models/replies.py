@@ -17,7 +17,6 @@ from splitbrain.checkers.file_models.base import (
     FileModel,
     bad_value,
     require_no_argument,
-    rewritten,
 )
 from splitbrain.checkers.result_text import acknowledged
 from splitbrain.checkers.unique_ids import UniqueIdsChecker
@@ -38,8 +37,8 @@ class Echo(FileModel):
         if invoke.value is None:
             raise bad_value(invoke, "the message to echo")
 
-    def _check(self, history: History, context: Context) -> Result:
-        replies = {
+    def _translate(self, history: History) -> Mapping[int, Op]:
+        return {
             end.index: msgspec.structs.replace(end, value=end.value["echo"])
             for invoke, end in acknowledged(history, "echo")
             if isinstance(end.value, Mapping)
@@ -47,7 +46,9 @@ class Echo(FileModel):
             and end.value.get("type", "echo_ok") == "echo_ok"
             and freeze(end.value) != freeze(invoke.value)
         }
-        return EchoChecker().check(rewritten(history, replies), {}, context.budget)
+
+    def _check(self, history: History, context: Context) -> Result:
+        return EchoChecker().check(history, {}, context.budget)
 
 
 class UniqueIds(FileModel):

@@ -8,6 +8,7 @@ The checkers are imported when they are needed, because they load numpy.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import ClassVar
 
 import msgspec
@@ -19,7 +20,6 @@ from splitbrain.checkers.file_models.base import (
     is_pair,
     require_no_argument,
     require_no_result,
-    rewritten,
 )
 from splitbrain.checkers.file_models.final_reads import DEFAULT_WAIT_S, final_reads
 from splitbrain.checkers.result_text import acknowledged
@@ -87,12 +87,7 @@ class GrowOnlySet(_Set):
             settle_s=DEFAULT_WAIT_S if self._wait_s is None else self._wait_s,
             final=final_reads(history, self._wait_s, context),
         )
-        adds = {
-            op.index: msgspec.structs.replace(op, f="add")
-            for op in history
-            if op.f == "broadcast"
-        }
-        return checker.check(rewritten(history, adds), {}, context.budget)
+        return checker.check(history, {}, context.budget)
 
 
 class Broadcast(GrowOnlySet):
@@ -100,6 +95,10 @@ class Broadcast(GrowOnlySet):
 
     noun = "a broadcast"
     functions = ("broadcast", "add", "read")
+
+    def _translate(self, history: History) -> Mapping[int, Op]:
+        broadcasts = (op for op in history if op.f == "broadcast")
+        return {op.index: msgspec.structs.replace(op, f="add") for op in broadcasts}
 
 
 FILE_MODELS = {

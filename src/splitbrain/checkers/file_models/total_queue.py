@@ -99,12 +99,12 @@ class TotalQueue(FileModel):
             if undrained:
                 text = (
                     f"{undrained} of {stats['enqueued']} acknowledged elements were never dequeued, "
-                    "but may still be in the queue because no drain completed after their enqueue"
+                    "but no drain completed after their enqueue, or a drain has an unknown outcome"
                 )
                 return unknown("unobserved", text, stats=stats, kernel=result.kernel)
             context.notes.append(
-                f"{stats['missing']} acknowledged elements were never returned, but dequeues or "
-                "drains of unknown outcome may have removed them"
+                f"{stats['missing']} acknowledged elements were never returned, but operations "
+                "of unknown outcome may have removed them"
             )
         observed = stats["dequeued"] + stats["drained"]
         return unless_unobserved(result, observed, "no element was dequeued")
@@ -204,23 +204,25 @@ def _found_nothing(end: Op) -> bool:
 
 
 def _count_undrained(queue: History) -> int:
-    """How many elements are missing that were acknowledged after the last completed drain began."""
-    ends = [(invoke, end) for invoke, end in queue.invocations() if end is not None]
-    succeeded = [(invoke, end) for invoke, end in ends if end.type == "ok"]
-    last_drain = max(
-        (invoke.index for invoke, _ in succeeded if invoke.f == "drain"), default=-1
-    )
-    received = {element for _, end in ends for element in _received(end)}
-    received.update(
-        *(
-            _possibly_received(end)
-            for _, end in ends
-            if end.type == "info" and end.f != "enqueue"
-        )
-    )
+    """How many acknowledged elements are missing without a drain that could show them to be lost."""
+    acknowledgements: dict[Any, int] = {}
+    received: set[Any] = set()
+    last_drain, has_unknown_drain = -1, False
+    for invoke, end in queue.invocations():
+        outcome = "info" if end is None else end.type
+        if invoke.f == "enqueue":
+            if end is not None and outcome == "ok":
+                acknowledgements[invoke.value] = end.index
+            continue
+        received.update(_received(end))
+        if end is not None and outcome == "info" and TAKEN in (end.ext or {}):
+            received.update(_possibly_received(end))
+        elif invoke.f == "drain":
+            has_unknown_drain |= outcome == "info"
+            last_drain = invoke.index if outcome == "ok" else last_drain
     return sum(
-        invoke.f == "enqueue" and end.index > last_drain and invoke.value not in received
-        for invoke, end in succeeded
+        element not in received and (has_unknown_drain or index > last_drain)
+        for element, index in acknowledgements.items()
     )
 
 

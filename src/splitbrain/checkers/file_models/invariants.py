@@ -1,0 +1,159 @@
+"""``write-skew``, ``snapshot-reads``, ``versioned`` and ``monotonic`` for files.
+
+These have the form that a run records, which their checkers describe.  Each checks one invariant; a
+note names what else is in the history, because a run checks that with timestamps and stored records.
+"""
+
+from __future__ import annotations
+
+from splitbrain.checkers.file_models.base import (
+    Context,
+    FileModel,
+    allows,
+    bad_value,
+    is_integer,
+    is_pair,
+    require_no_argument,
+    require_no_result,
+    unless_unobserved,
+)
+from splitbrain.checkers.monotonic import MonotonicChecker
+from splitbrain.checkers.snapshots import SnapshotChecker, VersionedChecker
+from splitbrain.checkers.verdict import Result
+from splitbrain.checkers.write_skew import WriteSkewChecker
+from splitbrain.history.history import History
+from splitbrain.history.op import Op
+
+
+class _Invariant(FileModel):
+    handles_keys = True
+
+    def _require_plain_key(self, invoke: Op) -> None:
+        if invoke.key is not None and type(invoke.key) not in (int, str):
+            raise bad_value(invoke, "an integer or text", "key")
+
+
+class WriteSkew(_Invariant):
+    """No read shows both members of a pair switched off.
+
+    Args:
+        level: the isolation level; those below serializable allow write skew.
+    """
+
+    noun = "write-skew"
+    functions = ("leave", "return", "read")
+
+    def __init__(self, level: str | None = None) -> None:
+        self._checker = WriteSkewChecker(lawful=allows(level, "serializable"))
+
+    def _validate(self, invoke: Op, ok: Op | None) -> None:
+        if invoke.f != "read":
+            if not is_integer(invoke.value) or invoke.value not in (0, 1):
+                raise bad_value(invoke, "a member of the pair, 0 or 1")
+            require_no_result(invoke, ok)
+            return
+        require_no_argument(invoke, ok)
+        if ok and not (is_pair(ok.value) and all(isinstance(on, bool) for on in ok.value)):
+            raise bad_value(ok, "two booleans")
+
+    def _check(self, history: History, context: Context) -> Result:
+        context.notes.append(
+            "reads are only checked for the invariant, not compared with writes"
+        )
+        result = self._checker.check(history, {}, context.budget)
+        return unless_unobserved(result, result.stats["reads"], "no read succeeded")
+
+
+class SnapshotReads(_Invariant):
+    """Keys that are written together have equal values in every read.
+
+    Args:
+        level: the isolation level; those below read-atomic allow reads of several snapshots.
+    """
+
+    noun = "snapshot-reads"
+    functions = ("write", "read")
+    has_structured_values = True
+
+    def __init__(self, level: str | None = None) -> None:
+        self._checker = SnapshotChecker(lawful=allows(level, "read-atomic"))
+
+    def _validate(self, invoke: Op, ok: Op | None) -> None:
+        if invoke.f == "write":
+            require_no_result(invoke, ok)
+            return
+        require_no_argument(invoke, ok)
+        passes = ok.value if ok is not None and isinstance(ok.value, list) else []
+        if ok and not (
+            passes and all(isinstance(values, list) and values for values in passes)
+        ):
+            raise bad_value(ok, "a list of passes, each a list with the value of every key")
+
+    def _check(self, history: History, context: Context) -> Result:
+        context.notes.append(
+            "reads are only checked for the invariant, not compared with writes"
+        )
+        result = self._checker.check(history, {}, context.budget)
+        return unless_unobserved(result, result.stats["reads"], "no read succeeded")
+
+
+class Versioned(_Invariant):
+    """Reads of a key at the same timestamp return the same value."""
+
+    noun = "versioned"
+    functions = ("write", "read", "read-at")
+    has_structured_values = True
+
+    def _validate(self, invoke: Op, ok: Op | None) -> None:
+        self._require_plain_key(invoke)
+        if invoke.f == "write":
+            require_no_result(invoke, ok)
+        elif invoke.f == "read":
+            require_no_argument(invoke, ok)
+        elif not (is_pair(invoke.value) and is_integer(invoke.value[0])):
+            raise bad_value(invoke, "[timestamp nil]")
+        elif ok and not (is_pair(ok.value) and ok.value[0] == invoke.value[0]):
+            raise bad_value(ok, f"[{invoke.value[0]} value]")
+
+    def _check(self, history: History, context: Context) -> Result:
+        context.notes.append("only read-at operations are checked, and only against each other")
+        result = VersionedChecker().check(history, {}, context.budget)
+        return unless_unobserved(result, result.stats["reads"], "no read-at succeeded")
+
+
+class Monotonic(_Invariant):
+    """The results of increments ascend with real time and with commit timestamps.
+
+    Args:
+        level: the isolation level; one that allows lost updates also allows other orders.
+    """
+
+    noun = "monotonic"
+    functions = ("inc", "read", "timestamp")
+
+    def __init__(self, level: str | None = None) -> None:
+        self._checker = MonotonicChecker(lawful=allows(level, "update-atomic"))
+
+    def _validate(self, invoke: Op, ok: Op | None) -> None:
+        self._require_plain_key(invoke)
+        require_no_argument(invoke, ok)
+        if ok is None:
+            return
+        if not (is_integer(ok.value) or (ok.value is None and ok.f == "read")):
+            raise bad_value(ok, "an integer")
+        if not is_integer((ok.ext or {}).get("commit_ts", 0)):
+            raise bad_value(ok, "an integer", "commit_ts")
+
+    def _check(self, history: History, context: Context) -> Result:
+        if any(op.type == "invoke" and op.f != "inc" for op in history):
+            context.notes.append("only inc operations are checked, not read or timestamp")
+        result = self._checker.check(history, {}, context.budget)
+        return unless_unobserved(result, result.stats["increments"], "no inc succeeded")
+
+
+FILE_MODELS = {
+    "write-skew": WriteSkew,
+    "snapshot-reads": SnapshotReads,
+    "versioned": Versioned,
+    "monotonic": Monotonic,
+}

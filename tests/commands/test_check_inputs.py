@@ -1,0 +1,214 @@
+"""What ``check`` accepts as a path: store directories, gzip, Plume's format, and runs with options."""
+
+from __future__ import annotations
+
+import gzip
+import json
+import os
+import threading
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+from click.testing import Result
+
+from splitbrain.history import copies
+
+Invoke = Callable[..., Result]
+
+BANK = """\
+{:type :invoke, :f :read, :value nil, :process 0}
+{:type :ok, :f :read, :value {0 60, 1 39}, :process 0}
+"""
+WRITE_SKEW = """\
+0\t:invoke\t:txn\t[[:r 1 nil] [:w 2 1]]
+1\t:invoke\t:txn\t[[:r 2 nil] [:w 1 1]]
+0\t:ok\t:txn\t[[:r 1 nil] [:w 2 1]]
+1\t:ok\t:txn\t[[:r 2 nil] [:w 1 1]]
+"""
+
+
+def log(*entries: str) -> str:
+    lines = "\n ".join([":args []", ':db #object[a.Db 0x1 "a.Db@1"]', *entries])
+    return f"INFO [jepsen test runner] jepsen.core: Running test:\n{{{lines}}}\n\n"
+
+
+def store(name: str, files: dict[str, str | bytes]) -> Path:
+    directory = Path("store", name, "20250102T030405.678Z")
+    directory.mkdir(parents=True)
+    for file, content in {"test.jepsen": "JEPSEN", **files}.items():
+        (directory / file).write_bytes(
+            content.encode() if isinstance(content, str) else content
+        )
+    Path("store", "latest").symlink_to(directory.relative_to("store"))
+    Path("store", name, "latest").symlink_to(directory.name)
+    return directory
+
+
+# --- store directories ----------------------------------------------------------------------------
+
+
+def test_a_store_provides_the_history_the_model_and_its_parameters(invoke: Invoke) -> None:
+    settings = log(":accounts\n [0\n  1]", ":total-amount 100", ":workload :bank")
+    directory = store("db 1.0", {"history.edn": BANK, "jepsen.log": settings})
+    for path in (directory, "store", "store/latest", "store/db 1.0"):
+        result = invoke("check", path)
+        assert "sum to 99, not 100" in result.stdout
+        assert "the model is bank, according to the workload in jepsen.log" in result.stderr
+    assert invoke("check", "store", "--total", 99).exit_code == 0
+    assert invoke("export", "store", "--format", "edn").stdout == BANK
+
+
+@pytest.mark.parametrize(
+    ("files", "code", "message"),
+    [
+        ({"history.txt": WRITE_SKEW}, 1, "according to the name of the test's directory"),
+        ({"history.txt.gz": gzip.compress(WRITE_SKEW.encode())}, 1, "reading history.txt.gz"),
+        (
+            {
+                "history.txt": WRITE_SKEW,
+                "jepsen.log": log(":consistency-models (:read-committed)"),
+            },
+            0,
+            "--level is read-committed",
+        ),
+        (
+            {
+                "history.txt": WRITE_SKEW,
+                "jepsen.log": log(":consistency-models [:linearizable]"),
+            },
+            2,
+            "give --level",
+        ),
+        ({"history.txt": WRITE_SKEW, "jepsen.log": log(":workload :other")}, 2, "give --model"),
+        ({"jepsen.log": log()}, 2, "only in test.jepsen, Jepsen's binary format"),
+    ],
+)
+def test_stores_with_other_files(
+    files: dict[str, str | bytes], code: int, message: str, invoke: Invoke
+) -> None:
+    store("txn-rw-register", files)
+    result = invoke("check", "store/latest")
+    assert message in result.stderr
+    assert result.exit_code == code
+
+
+# --- gzip -----------------------------------------------------------------------------------------
+
+PACKED = gzip.compress(BANK.encode())
+
+
+@pytest.mark.parametrize(
+    ("data", "message"),
+    [
+        (PACKED + PACKED, "VALID: 2 successful operations"),
+        (gzip.compress(BANK.encode("utf-16")), "VALID"),
+        (gzip.compress(BANK.replace("39", ":x").encode()), "h.gz:2: field value"),
+        (gzip.compress(b'\n{"process":0,"type":"invoke","f":"x"}\n'), "h.gz:2: a bank has no"),
+        (gzip.compress(BANK.encode() + b"{:type"), "h.gz:3: "),
+        (PACKED[:-9], "h.gz: the gzip data are truncated"),
+        (PACKED[:-8] + bytes(8), "h.gz: the gzip data are damaged"),
+        (gzip.compress(PACKED), "h.gz: is compressed with gzip"),
+        (gzip.compress(b" " * (1 << 20)) * 10_000, "expands to more than 200 times"),
+    ],
+    ids=range(9),
+)
+def test_gzip(data: bytes, message: str, invoke: Invoke) -> None:
+    Path("h.gz").write_bytes(data)
+    result = invoke("check", "h.gz", "--model", "bank")
+    assert message in result.output
+    assert result.exit_code == (0 if "VALID" in message else 2)
+
+
+def test_the_expanded_size_is_limited(invoke: Invoke, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(copies, "EXPANDED_BYTES_MAX", 1 << 20)
+    Path("h.gz").write_bytes(gzip.compress(b" " * (2 << 20)))
+    assert "expands to more than 1 MiB" in invoke("check", "h.gz", "--model", "bank").stderr
+
+
+def test_an_error_in_a_compressed_pipe_names_its_line(invoke: Invoke) -> None:
+    os.mkfifo("pipe")
+    writer = threading.Thread(target=Path("pipe").write_bytes, args=(PACKED,))
+    writer.start()
+    result = invoke("check", "pipe", "--model", "g-counter")
+    writer.join()
+    assert "pipe:2: field value" in result.stderr
+
+
+# --- the format of Plume, AWDIT and PolySI --------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("lines", "words", "code", "message"),
+    [
+        ("w(1,1,0,0) r(1,0,1,1)", "", 0, "holds: strong-session-serializable\n"),
+        ("w(1,1,0,0) r(1,0,0,1)", "", 1, "INVALID"),
+        ("w(1,1,0,0) r(1,0,0,1)", "--level serializable", 0, "VALID"),
+        ("r(1,0,0,1) r(2,0,1,1) w(2,1,0,1) w(1,1,1,1)", "", 1, "write skew"),
+        ("w(1,0,0,0) w(2,0,0,0) r(1,0,0,1) w(1,1,0,1)", "", 0, "taken as the initial state"),
+        ("w(1,5,0,-1) r(1,5,1,1)", "--level read-committed", 1, "G1a"),
+        ("w(1,5,0,-1) w(1,5,0,-1) w(1,5,0,1) r(1,5,1,2) r(1,9,1,-1)", "", 0, "VALID"),
+        ("w(1,5,0,0) r(1,6,1,1)", "", 1, "garbage read"),
+        ("w(1,0,0,0) w(2,1,0,0) r(1,0,1,1)", "", 2, "h.txt:3: this read of 0 may have seen"),
+        ("w(1,5,0,0) r(1,5,1,1) w(1,5,1,2)", "", 2, "h.txt:3: "),
+        ("w(1,5,0,0) r(1,5,1)", "", 2, "h.txt:2: expected r(key,value,session,transaction)"),
+        ("w(1,5,0,0)", "--level strict-serializable", 2, "depends on real time"),
+        ("w(1,5,0,0)", "--versions realtime", 2, "depends on real time"),
+        ("w(1,5,0,0)", "--independent", 2, "--independent does not apply"),
+    ],
+)
+def test_plume_format(lines: str, words: str, code: int, message: str, invoke: Invoke) -> None:
+    Path("h.txt").write_text(lines.replace(" ", "\n"))
+    result = invoke("check", "h.txt", *words.split())
+    assert message in result.output
+    assert result.exit_code == code
+
+
+# --- run directories ------------------------------------------------------------------------------
+
+
+def test_a_run_is_checked_at_another_level_without_changing_its_result(invoke: Invoke) -> None:
+    words = "run append --on sim --time-limit 3 --seed 1 -o txn-mode=optimistic"
+    assert invoke(*words.split()).exit_code == 0
+    stored = Path("store/latest/result.json").read_bytes()
+    result = invoke(
+        "check", "store/latest", "--level", "serializable", "--json", "--report", "r.html"
+    )
+    assert json.loads(result.stdout)["anomalies"][0]["kind"] == "G2-item"
+    assert invoke("check", "store/latest", "--level", "read-committed").exit_code == 0
+    assert Path("store/latest/result.json").read_bytes() == stored
+    notes = invoke("check", "store/latest", "--txn", "list-append").stderr
+    assert "the last reads are missing no acknowledged write" in notes
+
+
+@pytest.mark.parametrize(
+    "words",
+    [
+        "--level serializable", "--initial 0", "--initial null", "--nil-reads value", "--linearizable",
+        "--versions process", "--independent", "--format edn", "--total 0", "--converge-seconds 0",
+        "--engine fastest", "--independent --model register",
+    ],
+)  # fmt: skip
+def test_no_option_is_ignored_for_a_run(words: str, invoke: Invoke, valid_run: Path) -> None:
+    stored = (valid_run / "result.json").read_bytes()
+    result = invoke("check", valid_run, *words.split())
+    assert words.split()[0].lstrip("-") in result.stderr
+    assert result.exit_code == 2
+    assert (valid_run / "result.json").read_bytes() == stored
+
+
+# --- deeply nested values -------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("depth", [250, 600, 100_000])
+@pytest.mark.parametrize("model", ["echo", "register"])
+def test_a_deeply_nested_value_is_a_malformed_file(
+    depth: int, model: str, invoke: Invoke
+) -> None:
+    value, f = "[" * depth + "]" * depth, model.replace("register", "write")
+    event = f'{{"process":0,"type":"invoke","f":"{f}","value":{value}}}\n'
+    for text in (event, f"[{event}]", f"# comment\n{event}"):
+        Path("h").write_text(text)
+        result = invoke("check", "h", "--model", model)
+        assert "nested" in result.stderr
+        assert result.exit_code == 2
