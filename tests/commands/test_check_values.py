@@ -183,6 +183,9 @@ def test_values_are_used(options, script, code, invoke, tmp_path):
         ("fenced-lock", "acquire -> 1; release -> 2", 4, "the fence of a release"),
         ("semaphore --initial 3", "acquire 2 -> 1", 2, "acquire response is 1"),
         ("semaphore --initial 3", "acquire 0", 1, "a number of permits"),
+        pytest.param(
+            "register", f"write {'[' * 300}{']' * 300}", 1, "nested deeper", id="deep"
+        ),
         ("counter", "add [:a 1]", 1, "give --independent"),
     ],
 )
@@ -376,6 +379,7 @@ TRANSFER = "transfer {:amounts {0 -10, 1 10}, :strict false} -> true"
         ),
         ('accounts --initial {"0":10,"1":5}', TRANSFER, UNKNOWN),
         ("swap", "cas [1 2] -> false; cas [0 1] -> true", VALID),
+        ("swap", "cas [0 1] -> false; cas [0 1] -> true", INVALID),
         ("bounded", "enqueue true; enqueue {0 1}; drain -> [true {0 1}]", VALID),
         ("bounded", "enqueue 1; enqueue 2; enqueue 3", INVALID),
         ("markers", "set {0 true}; get -> true; set {0 false}; get -> false", VALID),

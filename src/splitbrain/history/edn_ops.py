@@ -45,6 +45,7 @@ from splitbrain.history.edn_data import (
     quoted,
 )
 from splitbrain.history.op import NEMESIS, Op, OpType
+from splitbrain.nesting import check_json_depth
 
 MARK: Final = "edn"
 """The entry of ``ext`` with the original text, if the op would be written differently."""
@@ -484,6 +485,7 @@ def _parse_vector(text: str) -> Any:
         return _UNPARSED
     json_text = '"'.join(_KEYWORD.split(text)) if ":" in text else text
     try:
+        check_json_depth(json_text)  # the slow path reports it
         return _DECODE(json_text.replace(" ", ",").replace("nil", "null"))
     except msgspec.DecodeError:
         return _UNPARSED
