@@ -177,8 +177,14 @@ def test_a_run_is_checked_at_another_level_without_changing_its_result(invoke: I
     assert json.loads(result.stdout)["anomalies"][0]["kind"] == "G2-item"
     assert invoke("check", "store/latest", "--level", "read-committed").exit_code == 0
     assert Path("store/latest/result.json").read_bytes() == stored
+    assert "--witness has no effect" in invoke("check", "store/latest", "--witness").stderr
     notes = invoke("check", "store/latest", "--txn", "list-append").stderr
     assert "the last reads are missing no acknowledged write" in notes
+
+
+def test_an_option_reaches_a_wrapped_checker_of_a_run(invoke: Invoke, valid_run: Path) -> None:
+    assert invoke("check", valid_run, "--engine", "wgl").exit_code == 0
+    assert "wgl" in json.loads((valid_run / "result.json").read_text())["kernel"]
 
 
 @pytest.mark.parametrize(
@@ -207,7 +213,7 @@ def test_a_deeply_nested_value_is_a_malformed_file(
 ) -> None:
     value, f = "[" * depth + "]" * depth, model.replace("register", "write")
     event = f'{{"process":0,"type":"invoke","f":"{f}","value":{value}}}\n'
-    for text in (event, f"[{event}]", f"# comment\n{event}"):
+    for text in (event, f"[{event}]", f"# comment\n{event}", f"0\t:invoke\t:{f}\t{value}\n"):
         Path("h").write_text(text)
         result = invoke("check", "h", "--model", model)
         assert "nested" in result.stderr

@@ -21,6 +21,7 @@ from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Result
 from splitbrain.commands.check_options import CheckOptions as CheckOptions
 from splitbrain.commands.check_options import (
     changes_claim,
+    checks_linearizability,
     flag,
     reject_file_options,
     run_checkers,
@@ -458,6 +459,11 @@ def _check_run(path: Path, options: CheckOptions, catalog: Catalog, began: float
         parts, checker_options = run_checkers(path, run.spec, options, catalog)
         result = judge_run(parts, run.history, budget, **checker_options)
         result = complete_result(result, parts.spec, run.history, run.events)
+        if options.witness and not checks_linearizability(parts):
+            notes = (
+                *notes,
+                f"{path}: --witness has no effect: the run has no linearizability check",
+            )
         if changes_claim(options):
             notes = (*notes, f"{path}: checked with other settings; result.json is unchanged")
             run = msgspec.structs.replace(run, spec=parts.spec)

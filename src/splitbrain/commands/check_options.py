@@ -120,12 +120,9 @@ def run_checkers(
         )
         parts = parts_of(spec, catalog)
     checkers = parts.workload.checkers
-    is_linearizable = any(
-        isinstance(checker, LinearizableChecker) for checker in checkers.values()
-    )
     for name in given:
         if name in ("order", "engine"):
-            if not is_linearizable:
+            if not checks_linearizability(parts):
                 raise RequestError(
                     f"{path}: {flag(name)} is for operations that must be linearizable, and those "
                     f"of {spec.workload} need not be"
@@ -137,6 +134,18 @@ def run_checkers(
                 "the run's history"
             )
     return parts, {name.replace("_", "-"): value for name, value in given.items()}
+
+
+def checks_linearizability(parts: Parts) -> bool:
+    """Whether a run has a linearizability checker."""
+    return any(map(_is_linearizable, parts.workload.checkers.values()))
+
+
+def _is_linearizable(checker: object) -> bool:
+    """Whether it is the linearizability checker, or a wrapper of it."""
+    while checker is not None and not isinstance(checker, LinearizableChecker):
+        checker = getattr(checker, "inner", None)
+    return checker is not None
 
 
 def changes_claim(options: CheckOptions) -> bool:

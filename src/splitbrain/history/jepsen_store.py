@@ -25,7 +25,7 @@ _HISTORIES: Final = tuple(
     name + suffix for name in ("history.edn", "history.txt") for suffix in ("", ".gz")
 )
 _LOG_HEAD_BYTES: Final = 1 << 20
-_TEST_MAP: Final = re.compile(r"Running test:\s*\n(\{.*(?:\n[ \t].*)*)")
+_TEST_MAP: Final = re.compile(r"Running test:\s*(\{.*(?:\n[ \t].*)*)")
 _LOGGED_OPERATION: Final = re.compile(r"\s:invoke\s+:")
 _SETTING: Final = re.compile(
     r"^[{ ]:(workload|accounts|total-amount|negative-balances\?|consistency-models)\s+"
