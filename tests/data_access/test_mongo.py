@@ -108,7 +108,6 @@ def test_a_write_that_exceeds_its_time_limit_changes_nothing(
     stock: Documents, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(MemoryTxn, "lock", lambda *_: asyncio.sleep(600))
-    monkeypatch.setattr(MemoryTxn, "batch_get", MemoryTxn.lock)
     with pytest.raises(ExecutionTimeout):
         stock.database.command("insert", "stock", documents=[{"_id": 3}], maxTimeMS=10)
     assert stock.count_documents({}) == 2

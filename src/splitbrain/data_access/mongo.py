@@ -139,7 +139,7 @@ class MongoServer:
             return await self._sessions.run_in_transaction(command, statement)
         if "txnNumber" in command:
             return await self._sessions.run_once(command, statement)
-        reply = await Transactions(self._client).run(statement)
+        reply = await self._sessions.run_alone(command, statement)
         concern = command.get("writeConcern", {})
         is_acknowledged = concern.get("w") != 0 or concern.get("j") or concern.get("fsync")
         if name in WRITES and not is_acknowledged:

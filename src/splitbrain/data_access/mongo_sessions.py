@@ -69,7 +69,7 @@ class _Session:
 
 
 class Sessions:
-    """All sessions of one server; each method takes a validated command with ``txnNumber``."""
+    """All sessions of one server; the methods take validated commands."""
 
     def __init__(self, client: Client) -> None:
         self._client = client
@@ -92,6 +92,20 @@ class Sessions:
                 raise Unsupported("changing apiVersion during a transaction")
             yield session, number
 
+    async def run_alone(self, command: Command, statement: Statement) -> Reply:
+        """Run a command in a transaction of its own."""
+        transactions = Transactions(self._client)
+        if not command.get("maxTimeMS"):
+            return await transactions.run(statement)
+        # A commit cannot be interrupted, so any wait for a lock must happen in the statement.
+        transactions.begin(SNAPSHOT)
+        try:
+            reply = await transactions.run(statement)
+            await transactions.commit()
+        finally:
+            await transactions.roll_back()
+        return reply
+
     async def run_once(self, command: Command, statement: Statement) -> Reply:
         """Run a retryable write, or return the reply of the attempt that succeeded."""
         session_id, name = command["lsid"]["id"], next(iter(command))
@@ -113,7 +127,7 @@ class Sessions:
                 raise _reused(number)
             await session.abort()
             session.number, session.state = number, "write"
-            return await Transactions(self._client).run(run)
+            return await self.run_alone(command, run)
 
     async def run_in_transaction(self, command: Command, statement: Statement) -> Reply:
         """Run a command of a transaction; any error aborts the transaction."""
