@@ -55,7 +55,13 @@ class Connection:
             key: command[key] for key in ("lsid", "txnNumber", "autocommit") if key in command
         }
         while cursor.get("id"):
-            more = self.run({"getMore": cursor["id"], "collection": "c", **session})
+            more = self.run(
+                {
+                    "getMore": cursor["id"],
+                    "collection": cursor["ns"].partition(".")[2],
+                    **session,
+                }
+            )
             if not more["ok"]:
                 return more
             cursor["firstBatch"] += more["cursor"]["nextBatch"]

@@ -120,6 +120,7 @@ SUPPORTED = [
     aggregate({"$group": {"_id": "$a", "n": {"$sum": "$_id"}, "m": {"$avg": "$_id"}}}),
     aggregate({"$unwind": "$r"}, {"$project": {"t": {"$multiply": ["$r.n", 2**31 - 1]}}}),
     aggregate({"$match": {"a": 5}}, {"$count": "n"}),
+    {"find": "c", "filter": {"_id": {"$gt": 9}, "a": {"$not": Regex(r"\S\s$")}}},
     {"create": "c"},
     {"listCollections": 1, "filter": {"name": {"$in": ["c"]}}},
 ]

@@ -153,7 +153,9 @@ _READ_PREFERENCE: Final = _document(
             "primary", "primaryPreferred", "secondary", "secondaryPreferred", "nearest"
         ),
         "tags": _ARRAY,
-        "maxStalenessSeconds": _count(2**31),
+        "maxStalenessSeconds": _Rule(
+            "at least 90", lambda value: (as_integer(value) or 0) >= 90
+        ),
     },
     "mode",
 )
@@ -164,7 +166,9 @@ _COMMON: Final[_Fields] = {
     "autocommit": _one_of(False),
     "startTransaction": _one_of(True),
     "$readPreference": _READ_PREFERENCE,
-    "$clusterTime": _DOCUMENT,
+    "$clusterTime": _document(
+        "$clusterTime", {"clusterTime": _ANY, "signature": _DOCUMENT}, "clusterTime"
+    ),
     "readConcern": _read_concern("local"),
     "maxTimeMS": _count(2**31),
     "comment": _ANY,

@@ -240,7 +240,7 @@ def _regex_match(operand: Any, scope: Scope) -> _Node:
     source, pattern = (_compile(operand[name], scope) for name in ("input", "regex"))
     if not pattern.is_constant:
         raise bad_operand("$regexMatch", operand["regex"], "a constant pattern")
-    search = compile_pattern(pattern.evaluate({}), operand.get("options", ""))
+    search = compile_pattern(pattern.evaluate({}), operand.get("options", MISSING))
 
     def evaluate(env: Variables) -> bool:
         if is_null(text := source.evaluate(env)):

@@ -90,6 +90,17 @@ def _require(condition: object) -> None:
 # -- numbers and dates -------------------------------------------------------------------------
 
 
+def _fold(operation: Callable[[Any, Any], Any], identity: int, *numbers: Any) -> Any:
+    """Combine numbers from left to right, unless the result depends on MongoDB's query plan."""
+    result = functools.reduce(operation, numbers)
+    # Some plans start from the identity, which changes -0.0 and decimals such as 1E+3.
+    _require(encoded(result) == encoded(functools.reduce(operation, numbers, identity)))
+    # Some plans return an int although an intermediate result was a long.
+    is_widened = isinstance(result, Int64) and arithmetic.widest_type(numbers) == "int"
+    _require(not (is_widened and int(result) in INT32))
+    return result
+
+
 def _milliseconds(number: Any) -> int:
     """An offset for a date; halves are rounded away from zero."""
     if isinstance(number, float):
@@ -100,10 +111,7 @@ def _milliseconds(number: Any) -> int:
 def _add(*terms: Any) -> Any:
     dates = [term for term in terms if isinstance(term, datetime)]
     if not dates:
-        result = functools.reduce(arithmetic.add, terms)
-        # Some query plans start from 0, which changes -0.0 and decimals such as 1E+3.
-        _require(encoded(result) == encoded(functools.reduce(arithmetic.add, terms, 0)))
-        return result
+        return _fold(arithmetic.add, 0, *terms)
     _require(len(dates) == 1 and (len(terms) == 2 or float not in map(type, terms)))
     offsets = (_milliseconds(term) for term in terms if is_number(term))
     return dates[0] + sum(offsets) * _MILLISECOND
@@ -297,9 +305,7 @@ FUNCTIONS: Final[Mapping[str, Function]] = {
     "$not": Function(lambda value: not is_true(value)),
     "$add": Function(_add, _ANY[2:], (*NUMBERS, "date")),
     "$subtract": Function(_subtract, (2,), (*NUMBERS, "date")),
-    "$multiply": Function(
-        lambda *factors: functools.reduce(arithmetic.multiply, factors, 1), _ANY[2:], NUMBERS
-    ),
+    "$multiply": Function(functools.partial(_fold, arithmetic.multiply, 1), _ANY[2:], NUMBERS),
     "$divide": Function(_divide, (2,), NUMBERS),
     "$mod": Function(_remainder, (2,), _BINARY_NUMBERS),
     "$pow": Function(_power, (2,), _BINARY_NUMBERS),

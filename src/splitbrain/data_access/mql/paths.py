@@ -19,10 +19,10 @@ Path: TypeAlias = tuple[str, ...]
 
 _PARTS_MAX: Final = 100
 _INDEX: Final = re.compile(r"0|[1-9][0-9]{0,8}")
-_DBREF_FIELDS: Final = ("$ref", "$id", "$db")
+DBREF_FIELDS: Final = ("$ref", "$id", "$db")
 
 
-def parse_path(text: str, *, special: Iterable[str] = _DBREF_FIELDS) -> Path:
+def parse_path(text: str, *, special: Iterable[str] = DBREF_FIELDS) -> Path:
     """The parts of a path.  Only the ``special`` names may begin with ``$``, and not as the first."""
     path = tuple(text.split("."))
     if len(path) > _PARTS_MAX:

@@ -9,9 +9,10 @@ from typing import Any, Final
 import bson
 
 from splitbrain.data_access.mql.errors import Unsupported, bad_operand
-from splitbrain.data_access.mql.values import regex_flags
+from splitbrain.data_access.mql.values import MISSING, regex_flags
 
 _PATTERN_BYTES_MAX: Final = 2000
+_GROUPS_MAX: Final = 200
 _FLAGS: Final = {"i": re.IGNORECASE, "m": re.MULTILINE, "s": re.DOTALL, "u": 0, "x": 0}
 _IRREGULAR_CASE: Final = re.compile("[\u0130\u0131\u017f\u212a\u1fd3\u1fe3\ufb05\ufb06]")
 """Letters whose case the two engines fold differently."""
@@ -39,10 +40,15 @@ _LINE_START: Final = r"(?:\A|(?<=\n)(?!\Z))"
 _CLASSES: Final = frozenset(rf"\{letter}" for letter in "dDwWsS")
 
 
-def compile_pattern(pattern: Any, options: Any = "") -> Callable[[str], bool]:
+def compile_pattern(pattern: Any, options: Any = MISSING) -> Callable[[str], bool]:
     """A function that reports whether a string contains a match."""
-    if isinstance(pattern, bson.Regex) and not (options and pattern.flags):
-        pattern, options = pattern.pattern, options or regex_flags(pattern)
+    if options is MISSING:
+        is_regex = isinstance(pattern, bson.Regex)
+        pattern, options = (
+            (pattern.pattern, regex_flags(pattern)) if is_regex else (pattern, "")
+        )
+    elif isinstance(pattern, bson.Regex) and not pattern.flags:
+        pattern = pattern.pattern
     if (
         type(pattern) is not str
         or "\0" in pattern
@@ -73,6 +79,8 @@ def compile_pattern(pattern: Any, options: Any = "") -> Callable[[str], bool]:
 
 
 def _translate(pattern: str, options: str) -> Iterator[str]:
+    if pattern.count("(") > _GROUPS_MAX:
+        raise re.error(f"it has more than {_GROUPS_MAX} groups")
     position, previous = 0, "open"
     while position < len(pattern):
         if "x" in options and (blank := re.match(r"\s+|#.*", pattern[position:])):

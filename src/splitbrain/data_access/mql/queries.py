@@ -18,7 +18,7 @@ from splitbrain.data_access.mql.errors import (
 )
 from splitbrain.data_access.mql.expressions import compile_expression, or_null
 from splitbrain.data_access.mql.functions import COMPARISONS
-from splitbrain.data_access.mql.paths import candidates, parse_path
+from splitbrain.data_access.mql.paths import DBREF_FIELDS, candidates, parse_path
 from splitbrain.data_access.mql.patterns import compile_pattern
 from splitbrain.data_access.mql.values import (
     MISSING,
@@ -158,10 +158,10 @@ def _operators(operators: Document) -> _Condition:
     conditions = []
     for name, operand in operators.items():
         if name == "$regex":
-            conditions.append(_regex(operand, operators.get("$options", "")))
+            conditions.append(_regex(operand, operators.get("$options", MISSING)))
         elif name in _OPERATORS:
             conditions.append(_OPERATORS[name](operand))
-        elif name.startswith(_UNIMPLEMENTED):
+        elif name.startswith(_UNIMPLEMENTED) or name in DBREF_FIELDS:
             raise not_among(f"the query operator {name:.40}", (*_OPERATORS, "$regex"))
         elif name != "$options":
             raise MongoError(BAD_VALUE, f"unknown operator: {name:.40}")
@@ -203,7 +203,7 @@ def _not_equal(operand: Any) -> _Condition:
     return _negated(_comparison("$eq", operand))
 
 
-def _regex(pattern: Any, options: Any = "") -> _Condition:
+def _regex(pattern: Any, options: Any = MISSING) -> _Condition:
     search = compile_pattern(pattern, options)
 
     def test(value: Any) -> bool:

@@ -23,7 +23,7 @@ from splitbrain.data_access.mql.errors import (
 )
 from splitbrain.data_access.mql.modifiers import MODIFIERS, Modifier
 from splitbrain.data_access.mql.paths import Path, array_index, overlap, parse_path, walk
-from splitbrain.data_access.mql.queries import compile_query, conjuncts
+from splitbrain.data_access.mql.queries import compile_query, conjuncts, has_operators
 from splitbrain.data_access.mql.values import (
     MISSING,
     Document,
@@ -140,6 +140,8 @@ def _parse_field(operator: str, name: str, operand: Any) -> list[_Change]:
     if type(operand) is not str:
         raise bad_operand(operator, operand, "a field path")
     source, target = parse_path(name, special=()), parse_path(operand, special=())
+    if target[0] == "_id":
+        raise Unsupported("$rename to _id", code=IMMUTABLE_FIELD)
     if overlap(source, target):
         raise Unsupported("$rename with overlapping source and target", code=BAD_VALUE)
     return [_Change(target, operator, source=source), _Change(source, operator)]
@@ -328,16 +330,23 @@ def _required_values(operator: str, operand: Any) -> Iterator[Any]:
         yield operand
     elif operator == "$in" and len(operand) == 1:
         yield from (value for value in operand if not isinstance(value, bson.Regex))
-    elif (
-        (operator == "$in" and len(distinct(operand)) < 2)
-        or operator == "$all"
-        or (
-            operator == "$not"
-            and isinstance(operand, dict)
-            and {"$not", "$ne", "$nin"} & {*operand}
-        )
-    ):
+    elif _may_be_simplified(operator, operand):
         raise bad_operand(f"an upsert whose query has {operator}", operand)
+
+
+def _may_be_simplified(operator: str, operand: Any) -> bool:
+    """Whether MongoDB may turn the condition into an equality, or into a constant."""
+    if operator == "$in":
+        return len(distinct(operand)) < 2
+    if operator not in ("$not", "$elemMatch") or not isinstance(operand, dict):
+        return operator == "$all"
+    for name, inner in operand.items():
+        conditions = (
+            inner.items() if has_operators(inner) and name[0] != "$" else [(name, inner)]
+        )
+        if name in ("$and", "$or", "$nor") or any(_may_be_simplified(*c) for c in conditions):
+            return True
+    return operator == "$not" and bool({"$not", "$ne", "$nin"} & {*operand})
 
 
 def _check_alternatives(operator: str, branches: Any, required_names: set[str]) -> None:
