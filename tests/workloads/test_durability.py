@@ -212,6 +212,14 @@ def test_a_history_that_ends_before_replicas_could_catch_up_is_unknown():
     assert (result.verdict, result.reason) == ("unknown", "unread")
 
 
+def test_a_run_at_a_strong_level_still_shows_its_losses_at_a_weaker_one():
+    finished = run("append", Store(losing=ALL, level="strong-serializable"))
+    spec = msgspec.structs.replace(finished.spec, level="serializable")
+    catalog = msgspec.structs.replace(catalogs.builtin(), systems={"store": Store})
+    result = judge_run(catalogs.parts_of(spec, catalog), finished.history)
+    assert result.checkers["durability"].verdict == "invalid"
+
+
 def test_final_reads_may_outlast_recovery_seconds():
     finished = run("append", Store(), **{"recovery-seconds": 0.2, "key-life": 1})
     assert finished.result.checkers["durability"].verdict == "valid"

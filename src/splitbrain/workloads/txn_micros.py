@@ -134,10 +134,14 @@ def _workload(name: str, spec: TestSpec) -> Workload:
     )
     methods = () if name == "txn-kv" else (("whole", "transact"),)
     workload = msgspec.structs.replace(workload, methods=methods)
-    if not _checks_durability(name, option):
-        return workload
     data_type = Elements() if name == "append" else Register(ordered=orders_writes(option))
-    return with_durability(workload, spec, data_type, _accesses)
+    durable = with_durability(workload, spec, data_type, _accesses)
+    if _checks_durability(name, option):
+        return durable
+    if spec.timestamps:
+        return workload
+    # Final reads are still repeated, so that the run can later be checked at a weaker level.
+    return msgspec.structs.replace(workload, durability=durable.durability)
 
 
 def _checks_durability(name: str, option: Mapping[str, Any]) -> bool:
