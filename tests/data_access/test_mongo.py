@@ -19,7 +19,7 @@ from pymongo.errors import DuplicateKeyError, ExecutionTimeout, OperationFailure
 from splitbrain.data_access.mongo import MongoServer
 from splitbrain.data_access.serving import ServerOptions
 from splitbrain.data_access.tables import Tables
-from splitbrain.data_access.transactions import SNAPSHOT
+from splitbrain.data_access.transactions import Transactions
 from splitbrain.errors import Definite, Undetermined
 from tests.certificates import certificate
 
@@ -59,17 +59,29 @@ def test_documents_are_found_changed_and_deleted(stock: Documents) -> None:
 def test_a_stored_field_with_a_dollar_sign_can_be_read_and_deleted(
     stock: Documents, memory: MemoryClient
 ) -> None:
-    async def store_directly() -> None:
-        tables = Tables(await memory.begin(SNAPSHOT))
+    async def store_directly(tables: Tables) -> None:
         tables.put(await tables.table(("shop", "stock")), {"_id": 3, "$x": 1})
-        await tables.flush()
-        await tables.txn.commit()
 
-    asyncio.run(store_directly())
+    asyncio.run(Transactions(memory).run(store_directly))
     stock.insert_one({"_id": 4, "$x": 2})
     assert list(stock.find({"n": None})) == [{"_id": 3, "$x": 1}, {"_id": 4, "$x": 2}]
     assert stock.delete_many({"n": None}).deleted_count == 2
     assert stock.count_documents({}) == 2
+
+
+def test_a_name_that_mongodb_forbids_works_only_for_stored_data(
+    stock: Documents, memory: MemoryClient
+) -> None:
+    async def create(tables: Tables) -> None:
+        tables.put(await tables.create(("config", "a$"), ("_id",)), {"_id": 1})
+
+    asyncio.run(Transactions(memory).run(create))
+    config = stock.database.client.config
+    assert config.command("count", "a$")["n"] == 1
+    assert config.list_collection_names() == ["a$"]
+    config.command("drop", "a$")
+    with pytest.raises(OperationFailure, match="the database name 'config' is not supported"):
+        config.command("create", "a$")
 
 
 def test_true_is_not_one(stock: Documents) -> None:

@@ -17,7 +17,14 @@ from typing import Final
 from splitbrain.cluster import Client
 from splitbrain.data_access import messages
 from splitbrain.data_access.collections import COMMANDS, Reply
-from splitbrain.data_access.mongo_fields import WRITE_BATCH_MAX, WRITES, Command, validated
+from splitbrain.data_access.mongo_fields import (
+    WRITE_BATCH_MAX,
+    WRITES,
+    Command,
+    collection_of,
+    name_error,
+    validated,
+)
 from splitbrain.data_access.mongo_sessions import (
     IDLE_MINUTES_MAX,
     TRANSIENT,
@@ -150,6 +157,7 @@ class MongoServer:
         database = command["$db"]
 
         async def statement(tables: Tables) -> list[Table]:
+            await _check_names(command, tables)
             dropped = [
                 table
                 for table in await tables.tables_of(database)
@@ -172,6 +180,18 @@ class MongoServer:
         return {}
 
 
+async def _check_names(command: Command, tables: Tables) -> None:
+    """Reject a name that MongoDB forbids, unless SQL or an earlier version has stored data under it."""
+    database, collection = command["$db"], collection_of(command)
+    if error := name_error(database, collection):
+        if collection is None:
+            exists = await tables.has_database(database)
+        else:
+            exists = await tables.table((database, collection)) is not None
+        if not exists:
+            raise error
+
+
 def _statement(command: Command, name: str) -> Statement:
     """The command as a statement, which fails before its commit if it exceeds ``maxTimeMS``."""
     limit_ms = command.get("maxTimeMS")
@@ -180,6 +200,7 @@ def _statement(command: Command, name: str) -> Statement:
     async def statement(tables: Tables) -> Reply:
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(deadline_s and deadline_s - time.monotonic()):
+                await _check_names(command, tables)
                 reply = await COMMANDS[name](command, tables, "autocommit" in command)
             if deadline_s is None or time.monotonic() <= deadline_s:
                 return reply

@@ -25,6 +25,7 @@ WRITES: Final = {"insert": "documents", "update": "updates", "delete": "deletes"
 """The commands that write documents, and the field with their items."""
 
 _DEPTH_MAX: Final = 190
+_DATABASE_BYTES_MAX: Final = 63
 _NAMESPACE_BYTES_MAX: Final = 255
 _UNAUTHORIZED, _COMMAND_NOT_FOUND, _NOT_IN_TRANSACTION, _UNKNOWN_FIELD = 13, 59, 263, 40415
 
@@ -104,19 +105,7 @@ _ARRAY: Final = _Rule("an array", lambda value: isinstance(value, list))
 _BOOLEAN: Final = _one_of(True, False)
 _FALSE, _EMPTY, _NO_ITEMS = _default_only(False), _default_only({}), _default_only([])
 _ONE: Final = _Rule("1", lambda value: as_integer(value) == 1)
-_COLLECTION: Final = _Rule(
-    "a collection name without $ that does not begin with '.' or 'system.'",
-    lambda name: type(name) is str and re.fullmatch(r"(?!\.|system\.)[^$\0]+", name),
-)
-_DATABASE: Final = _Rule(
-    "a database name of up to 63 bytes without spaces or /\\.\"$, other than 'config' and 'local'",
-    lambda name: (
-        type(name) is str
-        and re.fullmatch(r'[^/\\. "$\0]+', name)
-        and len(name.encode()) < 64
-        and (name == "admin" or name.lower() not in ("admin", "config", "local"))
-    ),
-)
+_COLLECTION: Final = _Rule("a name", lambda name: type(name) is str)
 _UUID: Final = _Rule(
     "a UUID", lambda value: getattr(value, "subtype", 0) == 4 and len(value) == 16
 )
@@ -160,7 +149,7 @@ _READ_PREFERENCE: Final = _document(
     "mode",
 )
 _COMMON: Final[_Fields] = {
-    "$db": _DATABASE,
+    "$db": _Rule("a name", lambda name: type(name) is str),
     "lsid": _SESSION,
     "txnNumber": _Rule("a long", lambda value: type(value) is bson.Int64 and value >= 0),
     "autocommit": _one_of(False),
@@ -305,11 +294,37 @@ def _check_namespace(command: Command, name: str) -> None:
         raise MongoError(_UNAUTHORIZED, f"{name} may only be run against the admin database")
     if name == "dropDatabase" and database == "admin":
         raise Unsupported("dropping the admin database")
-    if _COMMANDS[name][name] is _COLLECTION:
-        if len(f"{database}.{command[name]}".encode()) > _NAMESPACE_BYTES_MAX:
-            raise Unsupported(f"a namespace of more than {_NAMESPACE_BYTES_MAX} bytes")
-        if database == "admin" and "autocommit" in command:
-            raise Unsupported("a transaction in the admin database")
+    if _COMMANDS[name][name] is _COLLECTION and database == "admin" and "autocommit" in command:
+        raise Unsupported("a transaction in the admin database")
+
+
+def collection_of(command: Command) -> str | None:
+    """The collection of a validated command; None if it is about a whole database."""
+    name = next(iter(command))
+    return command[name] if _COMMANDS[name][name] is _COLLECTION else None
+
+
+def name_error(database: str, collection: str | None) -> Unsupported | None:
+    """The rejection of a name that MongoDB forbids or reserves, if it is one."""
+    if (
+        not re.fullmatch(r'[^/\\. "$\0]+', database)
+        or len(database.encode()) > _DATABASE_BYTES_MAX
+        or (database != "admin" and database.lower() in ("admin", "config", "local"))
+    ):
+        return Unsupported(
+            f"the database name {database!r:.80}",
+            f'use up to {_DATABASE_BYTES_MAX} bytes without spaces or /\\."$, and not config or local',
+        )
+    if collection is None:
+        return None
+    if not re.fullmatch(r"(?!\.|system\.)[^$\0]+", collection):
+        return Unsupported(
+            f"the collection name {collection!r:.80}",
+            "use a name without $ that does not begin with '.' or 'system.'",
+        )
+    if len(f"{database}.{collection}".encode()) > _NAMESPACE_BYTES_MAX:
+        return Unsupported(f"a namespace of more than {_NAMESPACE_BYTES_MAX} bytes")
+    return None
 
 
 def _check_concerns(command: Command) -> None:
