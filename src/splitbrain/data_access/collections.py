@@ -264,7 +264,7 @@ async def _update(command: Command, tables: Tables, item: Document) -> Reply:
         assert table is not None
         new = update.apply(document)
         if new is not document:
-            tables.put(table, row_of(table, new))
+            tables.put(table, row_of(table, new, document))
             modified += 1
     return {"n": len(documents), "nModified": modified}
 

@@ -25,6 +25,7 @@ from splitbrain.data_access.mql.values import (
     Document,
     as_integer,
     depth_of,
+    encoded,
     plain,
     sort_key,
     type_of,
@@ -53,8 +54,8 @@ def document_of(table: Table, row: Row) -> Document:
     return {"_id": key if len(key) > 1 else next(iter(key.values())), **other_fields}
 
 
-def row_of(table: Table, document: Document) -> Row:
-    """The document as a row.
+def row_of(table: Table, document: Document, previous: Document | None = None) -> Row:
+    """The document as a row; values that are unchanged since ``previous`` are not checked again.
 
     Raises:
         MongoError: the document cannot be stored, or the table has no such columns.
@@ -76,10 +77,16 @@ def row_of(table: Table, document: Document) -> Row:
                 f"the table has no field {name!r:.60}; it has {', '.join(('_id', *names))}",
             )
     fields = {**document, **key}
-    return {
-        column.name: _stored_value(column, fields.get(column.name, column.default))
-        for column in table.columns
-    }
+    old_fields = {} if previous is None else {**previous, **key}
+    row = {}
+    for column in table.columns:
+        value = fields.get(column.name, column.default)
+        is_valid = value is not None and encoded(value) in (
+            encoded(old_fields.get(column.name)),
+            encoded(column.default),
+        )
+        row[column.name] = value if is_valid else _stored_value(column, value)
+    return row
 
 
 def _check_storable(document: Document) -> None:

@@ -294,8 +294,11 @@ def _check_namespace(command: Command, name: str) -> None:
         raise MongoError(_UNAUTHORIZED, f"{name} may only be run against the admin database")
     if name == "dropDatabase" and database == "admin":
         raise Unsupported("dropping the admin database")
-    if _COMMANDS[name][name] is _COLLECTION and database == "admin" and "autocommit" in command:
-        raise Unsupported("a transaction in the admin database")
+    if "autocommit" in command and (collection := collection_of(command)) is not None:
+        if database == "admin":
+            raise Unsupported("a transaction in the admin database")
+        if error := name_error(database, collection):
+            raise error
 
 
 def collection_of(command: Command) -> str | None:
