@@ -45,14 +45,13 @@ def compile_pipeline(pipeline: Sequence[Any]) -> Stage:
     """
     if len(pipeline) > _STAGES_MAX:
         raise Unsupported(f"a pipeline with more than {_STAGES_MAX} stages")
-    stages = []
     for stage in pipeline:
         if not isinstance(stage, dict) or len(stage) != 1:
             raise bad_operand("a pipeline", stage, "documents with one field each")
-        [(name, operand)] = stage.items()
+        [name] = stage
         if name not in _STAGES:
             raise not_among(f"{name:.40}", _STAGES)
-        stages.append(_STAGES[name](operand))
+    stages = [_STAGES[name](operand) for stage in pipeline for name, operand in stage.items()]
     _check_index_names(pipeline)
 
     def run(documents: list[Document]) -> list[Document]:
