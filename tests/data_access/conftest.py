@@ -132,8 +132,8 @@ def connect(memory: MemoryClient) -> Iterator[Callable[..., pymysql.Connection[A
 
 
 @pytest.fixture(scope="session")
-def mariadb(tmp_path_factory: pytest.TempPathFactory) -> Iterator[pymysql.Connection[Any]]:
-    """A connection with a MariaDB that has an empty database ``test``."""
+def mariadb(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
+    """The socket of a MariaDB whose default collation is binary."""
     if shutil.which("mariadbd") is None or shutil.which("mariadb-install-db") is None:
         pytest.skip("MariaDB is missing: apt-get install mariadb-server")
     directory = tmp_path_factory.mktemp("mariadb")
@@ -147,12 +147,21 @@ def mariadb(tmp_path_factory: pytest.TempPathFactory) -> Iterator[pymysql.Connec
         f"--datadir={data}",
         "--auth-root-authentication-method=normal",
     )
-    subprocess.run([*install, "--user=root"], check=True, capture_output=True)
+    options = (
+        "--user=root",
+        "--character-set-server=utf8mb4",
+        "--collation-server=utf8mb4_nopad_bin",
+        "--debug-no-sync",
+        "--innodb-flush-log-at-trx-commit=0",
+        "--innodb-flush-method=nosync",
+        "--innodb-file-per-table=0",
+    )
+    subprocess.run([*install, *options], check=True, capture_output=True)
     server = subprocess.Popen(
         [
             "mariadbd",
             "--no-defaults",
-            "--user=root",
+            *options,
             f"--datadir={data}",
             f"--socket={socket}",
             "--skip-networking",
@@ -164,17 +173,7 @@ def mariadb(tmp_path_factory: pytest.TempPathFactory) -> Iterator[pymysql.Connec
         while not socket.exists():
             assert time.monotonic() < deadline_s
             time.sleep(0.05)
-        connection = pymysql.connect(
-            unix_socket=str(socket), user="root", autocommit=True, charset="utf8mb4"
-        )
-        with connection, connection.cursor() as cursor:
-            cursor.execute("CREATE DATABASE IF NOT EXISTS test")
-            cursor.execute(
-                "ALTER DATABASE test CHARACTER SET utf8mb4 COLLATE utf8mb4_nopad_bin"
-            )
-            cursor.execute("USE test")
-            cursor.execute("SET NAMES utf8mb4 COLLATE utf8mb4_nopad_bin")
-            yield connection
+        yield str(socket)
     finally:
         server.kill()
         server.wait()

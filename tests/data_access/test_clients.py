@@ -12,6 +12,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -146,6 +147,40 @@ def test_clients_of_other_databases_see_the_same_data(up: Up) -> None:
             {"_id": "pear's", "count": 4},
         ]
         assert by_command_line(up, "SELECT * FROM orders") == ['1\t["pear\'s"]']
+
+
+def session(up: Up) -> pymysql.Connection[Any]:
+    return pymysql.connect(host="127.0.0.1", port=up.mysql, database="test", autocommit=True)
+
+
+@pytest.mark.processes
+def test_a_locking_read_moves_on_to_the_next_row_after_waiting(up: Up) -> None:
+    claim = "SELECT id FROM jobs WHERE done = 0 ORDER BY id LIMIT 1 FOR UPDATE"
+    with session(up) as first, session(up) as second, ThreadPoolExecutor(1) as thread:
+        first.query("CREATE TABLE jobs (id INT PRIMARY KEY, done INT)")
+        first.query("INSERT INTO jobs VALUES (1, 0), (2, 0)")
+        for connection in (first, second):
+            connection.query("SET TRANSACTION ISOLATION LEVEL READ COMMITTED")
+            connection.begin()
+        first.query(claim)
+        cursor = second.cursor()
+        waiting = thread.submit(cursor.execute, claim)
+        with pytest.raises(TimeoutError):
+            waiting.result(timeout=1)
+        first.query("UPDATE jobs SET done = 1 WHERE id = 1")
+        first.commit()
+        waiting.result()
+        assert cursor.fetchall() == ((2,),)
+
+
+@pytest.mark.processes
+def test_an_oversized_value_gets_a_permanent_error(up: Up) -> None:
+    with session(up) as connection, connection.cursor() as cursor:
+        cursor.execute("CREATE TABLE files (id INT PRIMARY KEY, data LONGTEXT)")
+        with pytest.raises(pymysql.Error, match="use smaller values") as error:
+            cursor.execute("INSERT INTO files VALUES (1, %s)", ("x" * 10_000_000,))
+        assert error.value.args[0] == 1118
+        assert cursor.execute("INSERT INTO files VALUES (1, 'small')") == 1
 
 
 def run(up: Up, store: Path, *arguments: str) -> subprocess.Popen[str]:

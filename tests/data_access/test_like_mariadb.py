@@ -1,14 +1,22 @@
-"""Statements have the same results as in MariaDB: rows, counts and numbers of errors."""
+"""Every statement has the same outcome as in MariaDB, or is rejected."""
 
 from __future__ import annotations
 
 import itertools
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any
 
-import pymysql
 import pytest
+from pymysql.constants import CLIENT
+
+from .conftest import MemoryClient, served
+from .sql_comparison import SCENARIO_STATEMENTS, BinaryClient, Comparison, TextClient
+from .sql_generator import Statement
+
+pytestmark = pytest.mark.processes
+
+Compare = Callable[..., Comparison]
 
 STATEMENTS = """
 CREATE TABLE t (a INT PRIMARY KEY, b VARCHAR(5), c BIGINT NOT NULL DEFAULT 7, d DOUBLE, e VARBINARY(4))
@@ -73,7 +81,6 @@ UPDATE t SET b = 'uno' WHERE a = 1
 UPDATE t SET c = c + 1, d = c WHERE a > 1
 UPDATE t SET c = c + 0.5 WHERE a = 2
 UPDATE t SET c = -c - 0.5 WHERE a = 2
-UPDATE t SET b = 0, NULL WHERE a = 99
 UPDATE t SET a = 100 WHERE a = 1
 UPDATE t SET a = 100 WHERE a = 2
 UPDATE t SET nothing = 1
@@ -107,7 +114,6 @@ DELETE FROM t WHERE a = 99
 COMMIT
 SET SESSION TRANSACTION READ WRITE, ISOLATION LEVEL READ COMMITTED
 SELECT @@tx_isolation
-SET SESSION TRANSACTION ISOLATION LEVEL NOTHING
 SET autocommit = 0
 DELETE FROM t WHERE a > 5
 ROLLBACK
@@ -136,32 +142,79 @@ SELECT * FROM other.t
 DROP DATABASE other
 SELECT * FROM other.t
 USE other
-USE test
+USE generated
 SELECT DATABASE()
-SELEC 1
-CREATE TABLE two (a VARCHAR(9), b INT, c INT, PRIMARY KEY (a, b))
-INSERT INTO two VALUES ('x', 2, 1)
-SELECT
-SELECT FROM two
-DELETE FROM two WHERE
-UPDATE two SET c < 1
-UPDATE two SET c = 1 WHERE a = 'x' b = 2
-CREATE DATABASE other (a)
-SELECT * FROM two
-DROP TABLE two
 """.strip().splitlines()
 
 
-def result(connection: pymysql.Connection[Any], statement: str) -> object:
-    with connection.cursor() as cursor:
-        try:
-            count = cursor.execute(statement)
-        except pymysql.Error as error:
-            return f"error {error.args[0]}"
-        return count, [
-            [float(cell) if hasattr(cell, "as_tuple") else cell for cell in row]
-            for row in cursor.fetchall()
-        ]
+SETUP = (
+    "CREATE TABLE t (id BIGINT PRIMARY KEY, b VARCHAR(20))",
+    "INSERT INTO t VALUES (1, 'apple'), (2, 'pear'), (3, NULL), (4, 'é')",
+)
+CASES = {
+    "not like": "DELETE FROM t WHERE b NOT LIKE 'a%'",
+    "big integers": """INSERT INTO t (id) VALUES ('1234567890123456789'), (1234567890123456788.0)
+        SELECT id FROM t WHERE id = '1234567890123456789'
+        SELECT SUM(id), 9007199254740993 + 0.0 FROM t""",
+    "chain": """START TRANSACTION READ ONLY
+        ROLLBACK AND CHAIN
+        DELETE FROM t
+        BEGIN
+        COMMIT AND CHAIN
+        DELETE FROM t
+        ROLLBACK""",
+    "read only under autocommit": """SET TRANSACTION READ ONLY
+        DELETE FROM t
+        DELETE FROM t WHERE id = 1""",
+    "blob default": """CREATE TABLE v (a INT PRIMARY KEY, b BLOB DEFAULT 'abc', c BINARY(2) DEFAULT 'a')
+        INSERT INTO v (a) VALUES (1)
+        DESCRIBE v""",
+    "characters": "SELECT CHAR_LENGTH(b), LENGTH(b), UPPER('ß'), x'c3a9' LIKE '_' FROM t",
+    "truth of text": "SELECT id FROM t WHERE '0' OR '0.0' OR b",
+    "executable comments": """SELECT 1 /*!50000 + 1 */ /*!99999 + 2 */ /*M!100100 + 4 */ AS n
+        DELETE FROM t /*!50000 WHERE id = 1 */""",
+    "precedence": "SELECT 0 = 2 < 3, NOT 1 = 2, !1 = 2, 1 = NULL IS NULL, 2 - -1",
+    "numbers": "SELECT 1/3, 1/3*3, 0.1 + 0.2, 1e15, CONCAT(2e0, TRUE), COALESCE(1, 2.50), -7 % 2",
+    "padding": """CREATE DATABASE generated2 COLLATE utf8mb4_bin
+        CREATE TABLE generated2.v (a VARCHAR(3) PRIMARY KEY, b VARCHAR(3), c CHAR(3))
+        INSERT INTO generated2.v VALUES ('a', 'b ', 'c '), ('d', 'e     ', '')
+        SELECT * FROM generated2.v WHERE a = 'a ' AND b = 'b' OR b = 'e'""",
+    "dropped databases": """DROP DATABASE generated
+        SELECT DATABASE()
+        DROP DATABASE test
+        USE test
+        CREATE DATABASE test""",
+    "many wildcards": f"SELECT '{'a' * 200}' LIKE '{'%a' * 40}%b' AS n",
+    "deep nesting": f"SELECT {'(' * 25}id{' BETWEEN 0 AND 1e0)' * 25} AS n FROM t",
+    "long chains": f"SELECT id FROM t WHERE {' OR '.join(f'id = {n}' for n in range(2, 2000))}",
+}
+
+
+@pytest.fixture
+def compare(memory: MemoryClient, mariadb: str) -> Iterator[Compare]:
+    """Connects a client of the given type to both servers."""
+    clients = []
+
+    def connect(client: Any = TextClient, **options: Any) -> Comparison:
+        if client is BinaryClient:
+            pytest.importorskip("mysql.connector", reason="pip install mysql-connector-python")
+        clients.append(client(host="127.0.0.1", port=port, **options))
+        clients.append(client(unix_socket=mariadb, **options))
+        comparison = Comparison(*clients[-2:])
+        comparison.reset()
+        return comparison
+
+    with served(memory) as port:
+        yield connect
+        for client in clients:
+            client.connection.close()
+
+
+def assert_same(comparison: Comparison, statements: list[str]) -> None:
+    for sql in statements:
+        comparison.check(Statement(sql.strip()))
+        assert comparison.differences == []
+        assert not comparison.counts["rejected"], (sql, comparison.ours.message)
 
 
 def random_condition(generator: random.Random, depth: int = 2) -> str:
@@ -188,37 +241,49 @@ def random_condition(generator: random.Random, depth: int = 2) -> str:
     return form.format(c=column, low=low, high=high)
 
 
-@pytest.mark.processes
-def test_conditions_choose_the_rows_of_mariadb(
-    connect: Callable[..., pymysql.Connection[Any]], mariadb: pymysql.Connection[Any]
-) -> None:
-    connections = connect(), mariadb
+def test_key_ranges_select_the_same_rows(compare: Compare) -> None:
     rows = itertools.product(("''", "'x'", "'xy'", "'y'"), (-1, 0, 1, 2), ("NULL", 1))
     values = ", ".join(f"({a}, {b}, {c}, {n})" for n, (a, b, c) in enumerate(rows))
-    for statement in (
+    statements = [
         "CREATE TABLE many (a VARCHAR(9), b INT, c INT, n INT, PRIMARY KEY (a, b, n))",
         f"INSERT INTO many VALUES {values}",
-    ):
-        assert result(connections[0], statement) == result(connections[1], statement)
+    ]
     generator = random.Random(1)
     for _ in range(300):
         order = generator.choice(("a, b, n", "n", "c DESC, n", "a DESC, b DESC, n"))
         limit = generator.choice(("", " LIMIT 3"))
         condition = random_condition(generator)
-        statement = f"SELECT n FROM many WHERE {condition} ORDER BY {order}{limit}"
-        assert result(connections[0], statement) == result(connections[1], statement), statement
-    result(mariadb, "DROP TABLE many")
+        statements.append(f"SELECT n FROM many WHERE {condition} ORDER BY {order}{limit}")
+    assert_same(compare(), statements)
 
 
-@pytest.mark.processes
-def test_statements_have_the_results_of_mariadb(
-    connect: Callable[..., pymysql.Connection[Any]], mariadb: pymysql.Connection[Any]
+def test_common_statements_have_the_same_outcome(compare: Compare) -> None:
+    assert_same(compare(), STATEMENTS)
+
+
+@pytest.mark.parametrize("case", CASES)
+def test_edge_cases_have_the_same_outcome(case: str, compare: Compare) -> None:
+    assert_same(compare(), [*SETUP, *CASES[case].splitlines()])
+
+
+@pytest.mark.parametrize(
+    ("client", "options", "count"),
+    [
+        (TextClient, {}, 2000),
+        (BinaryClient, {}, 500),
+        pytest.param(
+            TextClient, {"client_flag": CLIENT.FOUND_ROWS}, 20_000, marks=pytest.mark.deep
+        ),
+        pytest.param(BinaryClient, {}, 5000, marks=pytest.mark.deep),
+    ],
+)
+@pytest.mark.timeout(1800)
+def test_generated_statements_are_the_same_or_rejected(
+    client: Any, options: dict[str, Any], count: int, compare: Compare
 ) -> None:
-    connection = connect()
-    differences = {
-        statement: (our_result, mariadb_result)
-        for statement in STATEMENTS
-        if (our_result := result(connection, statement))
-        != (mariadb_result := result(mariadb, statement))
-    }
-    assert differences == {}
+    comparison = compare(client, **options)
+    comparison.run_scenarios(range(count // SCENARIO_STATEMENTS))
+    print(dict(comparison.counts))
+    assert not comparison.differences, "\n".join(comparison.differences)
+    assert comparison.counts["same"] > 0.7 * count
+    assert comparison.counts["rejected"] > 0.1 * count

@@ -2,19 +2,18 @@
 
 tables.py        rows, documents and their keys: the format, over one transaction of minitikv
 transactions.py  the transactions of one session, and their retries
-expressions.py   expressions of SQL, evaluated over one row; pure
-columns.py       the columns of a table, and the values that they take; pure
-conditions.py    from a WHERE to the keys that have to be read; pure
-statements.py    SQL statements that read and write rows
-schema.py        SQL statements about databases and tables
-sessions.py      one SQL session; ``variables.py`` has its variables
+columns.py       the values that a column accepts; pure
+sql/             the supported subset of SQL
 packets.py       MySQL's packets; pure
 mysql.py         MySQL's protocol: logins, commands, answers
 documents.py     MongoDB's queries and updates; pure
 document_rows.py documents as rows, and rows as documents; pure
 collections.py   MongoDB's commands about documents
 messages.py      MongoDB's messages; pure
-mongo.py         MongoDB's protocol: sessions, transactions, answers
+mql/             an exact subset of MongoDB's query language; pure
+mongo_fields.py  the allowlist of MongoDB's commands and their fields; pure
+mongo_sessions.py  MongoDB's transactions and retryable writes
+mongo.py         MongoDB's protocol: connections, logins, dispatch
 placement.py     rows on the stores of their region
 scram.py         the logins of MongoDB's drivers; pure
 sockets.py       accepting connections, and TLS

@@ -1,137 +1,51 @@
-"""The columns of a CREATE TABLE, and the values that they take."""
+"""The values that a column accepts, and how it stores them."""
 
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping, Sequence
+import struct
+from collections.abc import Sequence
+from decimal import Decimal
 from typing import Any, Final
 
-import msgspec
 from pymysql.constants import ER
-from sqlglot import exp
 
-from splitbrain.data_access.expressions import as_bytes, evaluate, literal
 from splitbrain.data_access.refusals import SqlError, unsupported
-from splitbrain.data_access.tables import Column, Kind
-
-__all__ = ["columns_of", "indexed", "stored"]
-
-_TYPES: Final = "there are integers, DOUBLE, CHAR, VARCHAR, TEXT, BINARY, VARBINARY and BLOB"
-_BITS: Final = {
-    "TINYINT": 8,
-    "SMALLINT": 16,
-    "MEDIUMINT": 24,
-    "INT": 32,
-    "BIGINT": 64,
-    "BOOLEAN": 8,
-}
-_KINDS: Final[Mapping[str, Kind]] = {
-    **dict.fromkeys(("DOUBLE", "FLOAT"), "double"),
-    **dict.fromkeys(
-        ("CHAR", "NCHAR", "VARCHAR", "NVARCHAR", "TEXT", "TINYTEXT", "MEDIUMTEXT", "LONGTEXT"),
-        "text",
-    ),
-    **dict.fromkeys(
-        ("BINARY", "VARBINARY", "BLOB", "TINYBLOB", "MEDIUMBLOB", "LONGBLOB"), "bytes"
-    ),
-}
-_IGNORED_OPTIONS: Final = (
-    exp.EngineProperty,
-    exp.CharacterSetProperty,
-    exp.CollateProperty,
-    exp.SchemaCommentProperty,
+from splitbrain.data_access.sql.values import (
+    ANY,
+    NUMBER,
+    Type,
+    as_bytes,
+    check_numeric,
+    displayed,
+    is_utf8,
+    rounded,
 )
-"""Options of a table that have no effect here."""
+from splitbrain.data_access.tables import Column
+
+__all__ = ["BLOB_BYTES", "base_type", "capacity", "indexed", "is_plain_key", "stored"]
+
+BLOB_BYTES: Final = {"tiny": 2**8 - 1, "": 2**16 - 1, "medium": 2**24 - 1, "long": 2**32 - 1}
+"""The capacity of TEXT and BLOB types, by the prefix of their names."""
+_FLOAT_MAX: Final = 3.4028234663852886e38
 
 
-def columns_of(create: exp.Create) -> tuple[tuple[str, ...], tuple[Column, ...]]:
-    """The primary key and the columns of a CREATE TABLE.
-
-    Raises:
-        SqlError: it has no primary key, or something that is not supported.
-    """
-    schema, properties = create.this, create.args.get("properties")
-    if not isinstance(schema, exp.Schema) or create.expression:
-        raise unsupported("CREATE TABLE without a list of columns")
-    for option in properties.expressions if properties else ():
-        if not isinstance(option, _IGNORED_OPTIONS):
-            raise unsupported(f"the option {option.sql('mysql')!r:.60}", "leave it out")
-    key: list[str] = []
-    columns: list[Column] = []
-    for part in schema.expressions:
-        if isinstance(part, exp.ColumnDef):
-            columns.append(_column(part, key))
-        elif isinstance(part, exp.PrimaryKey) and not key:
-            key = [column.name for column in part.expressions]
-        else:
-            raise unsupported(
-                f"{part.sql('mysql')!r:.60}", "a table has columns and one primary key"
-            )
-    names = [column.name for column in columns]
-    if not key or len({name.lower() for name in names}) < len(names):
-        raise SqlError(
-            3750 if not key else ER.DUP_FIELDNAME,
-            "give the table a PRIMARY KEY" if not key else "two columns have the same name",
-        )
-    for name in key:
-        column = next((column for column in columns if column.name == name), None)
-        if column is None or column.kind == "double":
-            raise SqlError(
-                ER.KEY_COLUMN_DOES_NOT_EXITS,
-                f"the primary key needs a column {name!r} of integers, text or bytes",
-            )
-    return tuple(key), tuple(columns)
+def base_type(column: Column) -> str:
+    """The name of the column's type, without its length or UNSIGNED."""
+    return column.sql_type.partition("(")[0].partition(" ")[0]
 
 
-def _column(node: exp.ColumnDef, key: list[str]) -> Column:
-    """One column; if it is the primary key, its name is added to ``key``."""
-    nullable, default = True, None
-    for constraint in node.constraints:
-        kind = constraint.kind
-        if isinstance(kind, exp.PrimaryKeyColumnConstraint):
-            key.append(node.name)
-        elif isinstance(kind, exp.NotNullColumnConstraint):
-            nullable = bool(kind.args.get("allow_null"))
-        elif isinstance(kind, exp.DefaultColumnConstraint) and literal(kind.this):
-            default = evaluate(kind.this, {})
-        elif not isinstance(
-            kind, exp.CharacterSetColumnConstraint | exp.CommentColumnConstraint
-        ):
-            raise unsupported(
-                f"{constraint.sql('mysql')!r:.60}",
-                "a column has NOT NULL, DEFAULT with a value, and PRIMARY KEY",
-            )
-    column = msgspec.structs.replace(_typed_column(node), nullable=nullable)
-    return msgspec.structs.replace(
-        column, default=None if default is None else stored(column, default)
-    )
+def capacity(column: Column) -> tuple[int, bool]:
+    """The maximum length of a string column, and whether it is a TEXT or BLOB, counted in bytes."""
+    name = base_type(column)
+    if name.endswith(("text", "blob")):
+        return BLOB_BYTES[name[:-4]], True
+    # Earlier versions stored types without a length, and did not limit their values.
+    return column.length if "(" in column.sql_type else BLOB_BYTES["long"], False
 
 
-def _typed_column(node: exp.ColumnDef) -> Column:
-    """The column with its type, and the range of its values."""
-    if node.kind is None:
-        raise unsupported(f"column {node.name!r} without a type", _TYPES)
-    name = node.kind.this.name
-    sql_type = node.kind.sql("mysql").lower()
-    bits = _BITS.get(name.removeprefix("U"))
-    if bits:
-        unsigned = name.startswith("U")
-        end = min(2**bits, 2**63) if unsigned else 2 ** (bits - 1)
-        between = (0 if unsigned else -end, end - 1)
-        return Column(name=node.name, kind="integer", sql_type=sql_type, between=between)
-    if name not in _KINDS:
-        raise unsupported(f"the type {sql_type.upper():.40}", _TYPES)
-    lengths = [int(part.name) for part in node.kind.expressions if part.name.isdigit()]
-    return Column(
-        name=node.name,
-        kind=_KINDS[name],
-        sql_type=sql_type,
-        length=lengths[0] if lengths else 0,
-    )
-
-
-def stored(column: Column, value: Any) -> Any:
-    """The value as the column stores it.
+def stored(column: Column, value: Any, type_: Type = ANY) -> Any:
+    """A value of this type as the column stores it, by the rules of MariaDB's strict mode.
 
     Raises:
         SqlError: it does not fit.
@@ -140,44 +54,119 @@ def stored(column: Column, value: Any) -> Any:
         if not column.nullable:
             raise SqlError(ER.BAD_NULL_ERROR, f"Column '{column.name}' cannot be null")
         return None
-    try:
-        if column.kind == "integer":
-            return _integer(column, value)
-        if column.kind == "double":
-            return float(value)
-        data = as_bytes(value) if column.kind == "bytes" else as_bytes(value).decode()
-    except ValueError:
-        raise SqlError(
-            ER.TRUNCATED_WRONG_VALUE_FOR_FIELD,
-            f"Incorrect {column.sql_type} value: {value!r:.60} for column '{column.name}'",
-        ) from None
-    if column.length and len(data) > column.length:
-        raise SqlError(ER.DATA_TOO_LONG, f"Data too long for column '{column.name}'")
-    return data
+    if column.kind in ("text", "bytes"):
+        return _string(column, value, type_)
+    check_numeric(type_)
+    if isinstance(value, str | bytes):
+        value = _parsed(column, value)
+    if not math.isfinite(value):
+        raise _out_of_range(column)
+    return (
+        _integer(column, value) if column.kind == "integer" else _double(column, float(value))
+    )
 
 
-def _integer(column: Column, value: Any) -> int:
-    number = value
-    if not isinstance(value, int):  # halves are rounded away from 0
-        number = int(math.copysign(math.floor(abs(float(value)) + 0.5), float(value)))
+def _out_of_range(column: Column) -> SqlError:
+    return SqlError(ER.WARN_DATA_OUT_OF_RANGE, f"Out of range value for column '{column.name}'")
+
+
+def _incorrect(column: Column, value: str | bytes) -> SqlError:
+    return SqlError(
+        ER.TRUNCATED_WRONG_VALUE_FOR_FIELD,
+        f"Incorrect {column.sql_type} value: {value!r:.60} for column '{column.name}'",
+    )
+
+
+def _parsed(column: Column, value: str | bytes) -> Decimal:
+    text = as_bytes(value).decode("latin-1").rstrip(" ")
+    if len(text) < 400 and NUMBER.fullmatch(text):
+        return Decimal(text)
+    if not text or text[0].isalpha():
+        raise _incorrect(column, value)
+    raise unsupported(f"storing {value!r:.60} in the column '{column.name}'", "use a number")
+
+
+def _integer(column: Column, value: int | float | Decimal) -> int:
     low, high = column.between
-    if not low <= number <= high:
-        raise SqlError(
-            ER.WARN_DATA_OUT_OF_RANGE, f"Out of range value for column '{column.name}'"
+    if low == 0 and -1 < value < 0:
+        raise unsupported(f"storing {value} in the column '{column.name}'", "it is UNSIGNED")
+    # A DOUBLE is rounded to the nearest even integer, a DECIMAL away from zero.
+    number = int(rounded(value, 0)) if isinstance(value, Decimal) else round(value)
+    if (
+        high == 2**63 - 1
+        and high < number <= (2**63 if low else 2**64)
+        and (not low or isinstance(value, float))
+    ):
+        raise unsupported(
+            f"storing {value} in the column '{column.name}'", f"the limit is {high}"
         )
-    return int(number)
+    if not low <= number <= high:
+        raise _out_of_range(column)
+    return number
+
+
+def _double(column: Column, value: float) -> float:
+    if column.sql_type == "float":
+        if abs(value) > _FLOAT_MAX:
+            raise _out_of_range(column)
+        value = struct.unpack("f", struct.pack("f", value))[0]
+    return value + 0.0  # without negative zero
+
+
+def _string(column: Column, value: Any, type_: Type) -> str | bytes:
+    limit, is_blob = capacity(column)
+    data: Any = displayed(type_, value)
+    if not _has_one_notation(value, type_) or (isinstance(value, float) and len(data) > limit):
+        raise unsupported(f"storing {value} in the column '{column.name}'", "use CONCAT(value)")
+    if column.kind == "bytes":
+        if len(data) > limit:
+            raise _too_long(column)
+        return bytes(
+            data.ljust(column.length, b"\0") if base_type(column) == "binary" else data
+        )
+    if not is_utf8(data):
+        if len(data) > limit:
+            raise unsupported(f"storing {data!r:.60} as text", "it is not valid UTF-8")
+        raise _incorrect(column, data)
+    text, space = (data, b" ") if is_blob else (data.decode(), " ")
+    if len(text.rstrip(space)) > limit:
+        if is_blob and not is_utf8(text[:limit]):
+            raise unsupported(f"storing {len(text)} bytes in '{column.name}'", "it is too long")
+        if not text[limit:].strip():
+            raise unsupported(
+                f"truncating a value of '{column.name}'", "remove its white space"
+            )
+        raise _too_long(column)
+    text = text[:limit].decode() if is_blob else text[:limit]
+    return str(text.rstrip(" ") if base_type(column) == "char" else text)
+
+
+def _has_one_notation(value: Any, type_: Type) -> bool:
+    """Whether MariaDB writes a value into a string column in the same way as it displays it."""
+    if isinstance(value, Decimal):
+        return value.as_tuple().exponent == -type_.scale
+    if isinstance(value, float):
+        return not type_.is_float and (not value or 1e-3 <= abs(value) < 1e15)
+    return not type_.is_switch
+
+
+def _too_long(column: Column) -> SqlError:
+    return SqlError(ER.DATA_TOO_LONG, f"Data too long for column '{column.name}'")
+
+
+def is_plain_key(column: Column, value: Any) -> bool:
+    """Whether keys, which are compared as bytes, order this value as the column's collation does."""
+    if not (column.pads or base_type(column) == "char"):
+        return True
+    return not value.endswith(" ") and min(value, default=" ") >= " "
 
 
 def indexed(columns: Sequence[Column], name: str, value: Any) -> Any:
-    """The value in keys by which rows can be looked up; None if every row has to be compared."""
+    """The value by which rows can be looked up; None if every row has to be compared."""
     column = next(column for column in columns if column.name == name)
-    is_exact = {
-        "integer": isinstance(value, int),
-        "text": isinstance(value, str),
-        "bytes": isinstance(value, str | bytes),
-    }
-    if not is_exact.get(column.kind):
-        return None
-    if column.kind == "bytes" and isinstance(value, str):
-        return as_bytes(value)
-    return value
+    if column.kind == "integer":
+        return value if isinstance(value, int) and -(2**63) <= value < 2**63 else None
+    if column.kind == "bytes":
+        return as_bytes(value) if isinstance(value, str | bytes) else None
+    is_exact = isinstance(value, str) and is_utf8(value)
+    return value if is_exact and (not column.pads or is_plain_key(column, value)) else None

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import itertools
 import logging
 import secrets
 import socket
@@ -22,7 +23,6 @@ import string
 from typing import Final
 
 from pymysql.constants import CLIENT, COMMAND, ER, SERVER_STATUS
-from sqlglot import exp
 
 from splitbrain.cluster import Client
 from splitbrain.data_access import packets
@@ -33,10 +33,12 @@ from splitbrain.data_access.refusals import (
     of_refusal,
     unsupported,
 )
-from splitbrain.data_access.sessions import Session, numbered, parsed
 from splitbrain.data_access.sockets import exactly, streams
-from splitbrain.data_access.statements import Result
-from splitbrain.data_access.variables import VERSION
+from splitbrain.data_access.sql.scope import Result
+from splitbrain.data_access.sql.sessions import Session
+from splitbrain.data_access.sql.syntax import parsed
+from splitbrain.data_access.sql.values import ANY
+from splitbrain.data_access.sql.variables import VERSION
 from splitbrain.errors import Definite, Undetermined
 
 __all__ = ["MySqlConnection"]
@@ -84,7 +86,8 @@ class MySqlConnection:
         self._flags = 0
         self._connection_id = secrets.randbits(31)
         self._session = Session(client, "", self._connection_id)
-        self._prepared: dict[int, packets.Statement] = {}
+        self._prepared: dict[int, packets.Prepared] = {}
+        self._statement_numbers = itertools.count(1)
         self._reader: asyncio.StreamReader
         self._writer: asyncio.StreamWriter
 
@@ -111,7 +114,8 @@ class MySqlConnection:
     # -- packets ----------------------------------------------------------------------------
 
     async def _receive(self, bytes_max: int) -> bytes:
-        header = await self._reader.readexactly(4)
+        async with self._timeout("wait_timeout"):
+            header = await self._reader.readexactly(4)
         size, self._sequence = int.from_bytes(header[:3], "little"), header[3] + 1
         if size >= bytes_max:
             self._send(
@@ -119,7 +123,23 @@ class MySqlConnection:
             )
             await self._writer.drain()
             raise _ConnectionLost
-        return await self._reader.readexactly(size)
+        async with self._timeout("net_read_timeout"):
+            return await self._reader.readexactly(size)
+
+    def _timeout(self, variable: str) -> asyncio.Timeout:
+        return asyncio.timeout(self._session.variables[variable])
+
+    async def _drain(self) -> None:
+        """Send the buffered packets; TimeoutError if the client reads none of them for too long."""
+        while True:
+            buffered = self._writer.transport.get_write_buffer_size()
+            try:
+                async with self._timeout("net_write_timeout"):
+                    return await self._writer.drain()
+            except TimeoutError:
+                if self._writer.transport.get_write_buffer_size() >= buffered:
+                    self._writer.transport.abort()
+                    raise
 
     def _send(self, data: bytes) -> None:
         """Buffer a packet, in several parts if it is large."""
@@ -137,7 +157,7 @@ class MySqlConnection:
         in_txn = (
             SERVER_STATUS.SERVER_STATUS_IN_TRANS if self._session.transactions.is_open else 0
         )
-        autocommit = self._session.variables.get("autocommit")
+        autocommit = self._session.variables["autocommit"]
         return in_txn | (SERVER_STATUS.SERVER_STATUS_AUTOCOMMIT if autocommit else 0)
 
     # -- login ------------------------------------------------------------------------------
@@ -199,39 +219,32 @@ class MySqlConnection:
             return False
         try:
             await self._answer(command, packet)
-        except SqlError as refusal:
-            self._send(packets.error(refusal))
-        except Definite as refusal:
-            self._send(packets.error(of_refusal(refusal)))
-        except MALFORMED as error:
-            reason = f"a part of this statement is missing, or has a wrong type: {error!r}"
-            self._send(packets.error(SqlError(ER.PARSE_ERROR, reason)))
+        except (SqlError, Definite, *MALFORMED) as error:
+            self._session.has_warnings = True
+            self._send(packets.error(_sql_error(error)))
         except Undetermined:
             raise _ConnectionLost from None
-        await self._writer.drain()
+        await self._drain()
         return True
 
     async def _answer(self, command: int, packet: packets.Reader) -> None:
         if command == COMMAND.COM_QUERY:
-            # Bytes that are not UTF-8 are kept, because they may be values.
-            node = parsed(packet.take(packet.remaining).decode("utf-8", "surrogateescape"))
-            result = Result() if node is None else await self._session.run(node)
+            statement = parsed(_sql(packet))
+            result = Result() if statement is None else await self._session.run(statement)
             self._reply(result, binary=False)
         elif command == COMMAND.COM_STMT_PREPARE:
-            self._prepare(packet.take(packet.remaining))
+            await self._prepare(_sql(packet))
         elif command == COMMAND.COM_STMT_EXECUTE:
-            statement = self._statement(packet.number(4))
+            prepared = self._statement(packet.number(4))
             if packet.number(1):
-                raise unsupported("a cursor of the server", "fetch all rows")
+                raise unsupported("a server-side cursor", "fetch all rows")
             packet.take(4)
-            self._reply(
-                await self._session.run(_fill_placeholders(statement, packet)), binary=True
-            )
+            values = prepared.values(packet, self._session.variables.literal_type)
+            result = await self._session.run(prepared.statement, values, prepared.database)
+            self._reply(result, binary=True)
         elif command == COMMAND.COM_STMT_SEND_LONG_DATA:
-            statement, index = self._statement(packet.number(4)), packet.number(2)
-            statement.long_data[index] = statement.long_data.get(index, b"") + packet.take(
-                packet.remaining
-            )
+            if target := self._prepared.get(packet.number(4)):
+                target.add_long_data(packet.number(2), packet.take(packet.remaining))
         elif command == COMMAND.COM_STMT_CLOSE:
             self._prepared.pop(packet.number(4), None)
         else:
@@ -246,7 +259,9 @@ class MySqlConnection:
         elif command == _RESET_CONNECTION:
             await self._session.transactions.roll_back()
             self._prepared.clear()
-            self._session = Session(self._client, self._session.user, self._connection_id)
+            self._session = Session(
+                self._client, self._session.user, self._connection_id, self._session.database
+            )
         elif command != COMMAND.COM_PING:
             raise SqlError(
                 ER.UNKNOWN_COM_ERROR, f"command {command} is not supported; {SUPPORTED}"
@@ -255,40 +270,50 @@ class MySqlConnection:
 
     def _reply(self, result: Result, *, binary: bool) -> None:
         if result.columns is None:
-            counts_matched = self._flags & CLIENT.FOUND_ROWS
-            self._send(
-                packets.ok(self._status, result.matched if counts_matched else result.changed)
-            )
+            count = result.changed
+            if self._flags & CLIENT.FOUND_ROWS and result.matched is not None:
+                count = result.matched
+            self._send(packets.ok(self._status, count))
             return
-        kinds = [
-            packets.type_of([row[index] for row in result.rows])
-            for index in range(len(result.columns))
+        names = [name for name, _ in result.columns]
+        types = [
+            packets.resolved(type_, (row[index] for row in result.rows))
+            for index, (_, type_) in enumerate(result.columns)
         ]
         end = packets.end(self._status)
-        answer = [packets.length(len(result.columns))]
-        answer += map(packets.column, result.columns, kinds)
-        answer += (end, *(packets.row(row, kinds, binary=binary) for row in result.rows), end)
+        answer = [packets.length(len(names)), *map(packets.column, names, types)]
+        answer += (end, *(packets.row(row, types, binary=binary) for row in result.rows), end)
         for packet in answer:  # only once all were built, because an error must come alone
             self._send(packet)
 
-    def _prepare(self, sql: bytes) -> None:
-        text, count = numbered(sql.decode("utf-8", "surrogateescape"))
-        node = parsed(text)
-        if node is None:
-            raise SqlError(ER.EMPTY_QUERY, "Query was empty")
+    async def _prepare(self, sql: str) -> None:
+        statement = parsed(sql)
+        if statement is None:
+            raise unsupported(
+                "preparing a statement that has only comments", "send a statement"
+            )
         if len(self._prepared) >= _STATEMENTS_MAX:
             raise SqlError(
                 ER.MAX_PREPARED_STMT_COUNT_REACHED, "close prepared statements first"
             )
-        number = max(self._prepared, default=0) + 1
-        self._prepared[number] = packets.Statement(parsed=node, count=count)
-        self._send(packets.prepared(number, count))
-        for _ in range(count):
-            self._send(packets.column("?", packets.type_of([])))
-        if count:
-            self._send(packets.end(self._status))
+        columns = await self._session.describe(statement)
+        parameters = [("?", ANY)] * len(statement.parameters)
+        if max(len(columns), len(parameters)) >= 2**16:
+            raise unsupported(
+                "a statement with more than 65,535 parameters or columns", "split it"
+            )
+        number = next(self._statement_numbers)
+        self._prepared[number] = packets.Prepared(
+            statement=statement, database=self._session.database
+        )
+        self._send(packets.prepared(number, len(columns), len(parameters)))
+        for definitions in (parameters, columns):
+            for name, type_ in definitions:
+                self._send(packets.column(name, type_))
+            if definitions:
+                self._send(packets.end(self._status))
 
-    def _statement(self, number: int) -> packets.Statement:
+    def _statement(self, number: int) -> packets.Prepared:
         if number not in self._prepared:
             raise SqlError(
                 ER.UNKNOWN_STMT_HANDLER, f"Unknown prepared statement handler ({number})"
@@ -296,16 +321,16 @@ class MySqlConnection:
         return self._prepared[number]
 
 
-def _fill_placeholders(statement: packets.Statement, packet: packets.Reader) -> exp.Expr:
-    """The statement with the values of one execution."""
-    values = statement.values(packet)
+def _sql(packet: packets.Reader) -> str:
+    """The text of a statement.  Bytes that are not UTF-8 are kept, because they may be values."""
+    return packet.take(packet.remaining).decode("utf-8", "surrogateescape")
 
-    def fill(node: exp.Expr) -> exp.Expr:
-        return (
-            exp.convert(values[int(node.name[1:])])
-            if isinstance(node, exp.Placeholder)
-            else node
-        )
 
-    filled: exp.Expr = statement.parsed.transform(fill)
-    return filled
+def _sql_error(error: BaseException) -> SqlError:
+    if isinstance(error, SqlError):
+        return error
+    if isinstance(error, Definite):
+        return of_refusal(error)
+    if isinstance(error, RecursionError):
+        return unsupported("a statement that is nested this deeply", "simplify it")
+    return SqlError(ER.UNKNOWN_ERROR, f"The statement could not be executed: {error!r:.200}")

@@ -7,20 +7,36 @@ from __future__ import annotations
 
 import hashlib
 import hmac
+import math
+import re
 import struct
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
+from decimal import Decimal
 from typing import Any, Final
 
 import msgspec
-from pymysql.constants import CLIENT, ER, FIELD_TYPE
+from pymysql.constants import CLIENT, ER, FIELD_TYPE, FLAG
 
-from splitbrain.data_access.refusals import SqlError
+from splitbrain.data_access.refusals import SqlError, unsupported
+from splitbrain.data_access.sql.strings import PACKET_BYTES_MAX
+from splitbrain.data_access.sql.syntax import Statement
+from splitbrain.data_access.sql.values import (
+    DOUBLE,
+    LITERAL,
+    NULL,
+    Expression,
+    Type,
+    constant,
+    displayed,
+    number_constant,
+    rounded,
+)
 
 __all__ = [
     "PLUGIN",
     "Login",
+    "Prepared",
     "Reader",
-    "Statement",
     "column",
     "end",
     "error",
@@ -28,10 +44,10 @@ __all__ = [
     "ok",
     "prepared",
     "proves",
+    "resolved",
     "row",
     "sized",
     "switch",
-    "type_of",
 ]
 
 PLUGIN: Final = "caching_sha2_password"
@@ -48,6 +64,7 @@ CAPABILITIES: Final = (
 )
 _UTF8: Final = 45
 _BINARY: Final = 63
+_NUMBER_WIDTH: Final = 80
 _STRUCT_FORMATS: Final = {
     FIELD_TYPE.TINY: "b",
     FIELD_TYPE.SHORT: "h",
@@ -59,6 +76,18 @@ _STRUCT_FORMATS: Final = {
     FIELD_TYPE.DOUBLE: "d",
 }
 _DATE_TYPES: Final = (FIELD_TYPE.DATE, FIELD_TYPE.DATETIME, FIELD_TYPE.TIMESTAMP)
+_DECIMAL_TYPES: Final = (FIELD_TYPE.DECIMAL, FIELD_TYPE.NEWDECIMAL)
+_TEXT_TYPES: Final = (FIELD_TYPE.VARCHAR, FIELD_TYPE.VAR_STRING, FIELD_TYPE.STRING)
+_BLOB_TYPES: Final = range(FIELD_TYPE.TINY_BLOB, FIELD_TYPE.BLOB + 1)
+_FIELD_TYPES: Final = {
+    "null": FIELD_TYPE.NULL,
+    "integer": FIELD_TYPE.LONGLONG,
+    "decimal": FIELD_TYPE.NEWDECIMAL,
+    "double": FIELD_TYPE.DOUBLE,
+    "text": FIELD_TYPE.VAR_STRING,
+    "bytes": FIELD_TYPE.BLOB,
+    "any": FIELD_TYPE.VAR_STRING,
+}
 
 
 class Reader:
@@ -206,122 +235,157 @@ def error(refusal: SqlError) -> bytes:
     return b"\xff" + struct.pack("<H", refusal.number) + f"#{refusal.state}".encode() + message
 
 
-def type_of(values: Sequence[Any]) -> int:
-    """The type of a result column that has these values."""
+def resolved(type_: Type, values: Iterable[Any]) -> Type:
+    """The type of a result column; that of a document's field depends on its values."""
+    if type_.kind != "any":
+        return type_
     kinds = {type(value) for value in values if value is not None}
     if kinds and all(issubclass(kind, int) for kind in kinds):
-        return int(FIELD_TYPE.LONGLONG)
-    if kinds and all(issubclass(kind, int | float) for kind in kinds):
-        return int(FIELD_TYPE.DOUBLE)
-    return int(FIELD_TYPE.BLOB if bytes in kinds else FIELD_TYPE.VAR_STRING)
+        return Type("integer")
+    if kinds and all(issubclass(kind, int | float | Decimal) for kind in kinds):
+        return DOUBLE
+    return Type("bytes" if any(issubclass(kind, bytes) for kind in kinds) else "text")
 
 
-def column(name: str, kind: int) -> bytes:
+def _field_type(type_: Type) -> int:
+    return int(FIELD_TYPE.FLOAT if type_.is_float else _FIELD_TYPES[type_.kind])
+
+
+def column(name: str, type_: Type) -> bytes:
     """The definition of a column of a result."""
-    is_text = kind == FIELD_TYPE.VAR_STRING
+    is_text = type_.kind in ("text", "any")
     names = (b"def", b"", b"", b"", name.encode("utf-8", "replace"), b"")
-    flags = 0 if is_text else 128  # binary
     details = struct.pack(
         "<HIBHB",
         _UTF8 if is_text else _BINARY,
-        2**24,
-        kind,
-        flags,
-        31 if kind == FIELD_TYPE.DOUBLE else 0,
+        _NUMBER_WIDTH if type_.is_number else 2**24,
+        _field_type(type_),
+        (0 if is_text else FLAG.BINARY) | (FLAG.UNSIGNED if type_.unsigned else 0),
+        31 if type_.kind == "double" else type_.scale,
     )
     return b"".join(map(sized, names)) + b"\x0c" + details + b"\0\0"
 
 
-def row(values: Sequence[Any], kinds: Sequence[int], *, binary: bool) -> bytes:
+def row(values: Sequence[Any], types: Sequence[Type], *, binary: bool) -> bytes:
     """One row: as text, or for a prepared statement in binary form."""
+    pairs = zip(values, types, strict=True)
     if not binary:
-        return b"".join(b"\xfb" if value is None else sized(_text(value)) for value in values)
+        return b"".join(
+            b"\xfb" if value is None else sized(displayed(type_, value))
+            for value, type_ in pairs
+        )
     nulls = sum(1 << (index + 2) for index, value in enumerate(values) if value is None)
     parts = [b"\0", nulls.to_bytes((len(values) + 9) // 8, "little")]
-    for value, kind in zip(values, kinds, strict=True):
+    for value, type_ in pairs:
         if value is not None:
-            struct_format = _STRUCT_FORMATS.get(kind)
+            form = _struct_format(_field_type(type_), unsigned=type_.unsigned)
             parts.append(
-                struct.pack(f"<{struct_format}", value)
-                if struct_format
-                else sized(_text(value))
+                struct.pack(f"<{form}", value) if form else sized(displayed(type_, value))
             )
     return b"".join(parts)
 
 
-def _text(value: Any) -> bytes:
-    if isinstance(value, bytes):
-        return value
-    return str(int(value) if isinstance(value, bool) else value).encode(
-        "utf-8", "surrogateescape"
-    )
+def _struct_format(field_type: int, *, unsigned: bool) -> str:
+    """The format of a number; empty for other types."""
+    form = _STRUCT_FORMATS.get(field_type, "")
+    return form.upper() if unsigned and form not in "fd" else form
 
 
 # -- prepared statements -----------------------------------------------------------------------
 
 
-class Statement(msgspec.Struct, kw_only=True):
+class Prepared(msgspec.Struct, kw_only=True):
     """A prepared statement of one session.
 
     Attributes:
-        parsed: the statement.
-        count: how many values it takes.
-        types: their types, as the client last sent them.
+        database: the one that was selected when the statement was prepared.
+        types: those of its parameters, as the client last sent them.
         long_data: values that came in pieces, by position.
     """
 
-    parsed: Any
-    count: int
+    statement: Statement
+    database: str
     types: list[int] = []
-    long_data: dict[int, bytes] = {}
+    long_data: dict[int, bytearray] = {}
 
-    def values(self, packet: Reader) -> list[Any]:
-        """The values of one execution."""
-        if not self.count:
-            return []
-        nulls = packet.number((self.count + 7) // 8)
-        if packet.number(1):
-            self.types = [packet.number(2) for _ in range(self.count)]
-        if len(self.types) != self.count:
+    def add_long_data(self, index: int, data: bytes) -> None:
+        """Keep a piece of a value.  The command has no response, so ``values`` reports errors."""
+        value = self.long_data.setdefault(
+            min(index, len(self.statement.parameters)), bytearray()
+        )
+        value += data[: PACKET_BYTES_MAX + 1 - len(value)]
+
+    def values(self, packet: Reader, text_type: Type) -> list[Expression]:
+        """The parameters of one execution."""
+        count = len(self.statement.parameters)
+        long_data, self.long_data = self.long_data, {}
+        if count in long_data or any(
+            len(data) > PACKET_BYTES_MAX for data in long_data.values()
+        ):
             raise SqlError(
-                ER.WRONG_ARGUMENTS, "the statement was executed without types of its values"
+                ER.WRONG_ARGUMENTS,
+                "Long data was sent for an unknown parameter, or exceeds 16 MiB",
             )
-        values: list[Any] = []
+        if not count:
+            return []
+        nulls = packet.number((count + 7) // 8)
+        if packet.number(1):
+            self.types = [packet.number(2) for _ in range(count)]
+        if len(self.types) != count:
+            raise SqlError(
+                ER.WRONG_ARGUMENTS,
+                "The statement was executed without the types of its parameters",
+            )
+        values = []
         for index, kind in enumerate(self.types):
-            if index in self.long_data:
-                values.append(self.long_data[index].decode("utf-8", "surrogateescape"))
+            if index in long_data:
+                values.append(_string(bytes(long_data[index]), kind & 0xFF, text_type))
+            elif nulls >> index & 1 or kind & 0xFF == FIELD_TYPE.NULL:
+                values.append(constant(NULL, None))
             else:
-                values.append(None if nulls >> index & 1 else _value(packet, kind))
-        self.long_data.clear()
+                values.append(_value(packet, kind, text_type))
         return values
 
 
-def _value(packet: Reader, kind: int) -> Any:
-    field_type, unsigned = kind & 0xFF, kind >> 15
-    if field_type == FIELD_TYPE.NULL:
-        return None
-    if field_type in _STRUCT_FORMATS:
-        struct_format = _STRUCT_FORMATS[field_type]
-        return packet.struct(
-            struct_format.upper() if unsigned and struct_format not in "fd" else struct_format
-        )
+def _value(packet: Reader, kind: int, text_type: Type) -> Expression:
+    field_type, unsigned = kind & 0xFF, bool(kind >> 15)
+    if form := _struct_format(field_type, unsigned=unsigned):
+        number = packet.struct(form)
+        if not math.isfinite(number):
+            raise unsupported(f"the parameter {number}", "send a finite number or NULL")
+        return constant(DOUBLE if form in "fd" else Type("integer", unsigned=unsigned), number)
     if field_type in _DATE_TYPES:
-        return _date(Reader(packet.sized()))
-    if field_type == FIELD_TYPE.TIME:
-        raise SqlError(ER.NOT_SUPPORTED_YET, "values of type TIME are not supported; send text")
+        text = _date(Reader(packet.sized()), has_time=field_type != FIELD_TYPE.DATE)
+        return constant(Type("text", collation="date", coercibility=LITERAL), text)
+    if field_type not in _DECIMAL_TYPES:
+        return _string(packet.sized(), field_type, text_type)
+    text = packet.sized().decode("latin-1")
+    if not re.fullmatch(r"-?[0-9]+(\.[0-9]+)?([eE][-+]?[0-9]{1,2})?", text):
+        raise unsupported(f"the DECIMAL parameter {text!r:.40}", "send a finite number")
+    digits = f"{Decimal(text.lstrip('-')):f}"
+    type_ = number_constant(digits if "." in digits else f"{digits}.").type
+    return constant(type_, rounded(Decimal(text), type_.scale))
+
+
+def _string(data: bytes, field_type: int, text_type: Type) -> Expression:
+    if field_type in _BLOB_TYPES:
+        return constant(Type("bytes", coercibility=LITERAL), data)
+    if field_type not in _TEXT_TYPES:
+        raise unsupported(f"a parameter of type {field_type}", "send a number, text or bytes")
     # Some drivers send bytes as text; the type of the column decides which they are.
-    return packet.sized().decode("utf-8", "surrogateescape")
+    return constant(text_type, data.decode("utf-8", "surrogateescape"))
 
 
-def _date(packet: Reader) -> str:
-    if not packet.remaining:
-        return "0000-00-00"
+def _date(packet: Reader, *, has_time: bool) -> str:
+    packet = Reader(packet.take(packet.remaining).ljust(11, b"\0"))
     text = f"{packet.number(2):04}-{packet.number(1):02}-{packet.number(1):02}"
-    if packet.remaining:
-        text += f" {packet.number(1):02}:{packet.number(1):02}:{packet.number(1):02}"
-    return f"{text}.{packet.number(4):06}" if packet.remaining else text
+    if not has_time:
+        return text
+    text += f" {packet.number(1):02}:{packet.number(1):02}:{packet.number(1):02}"
+    microseconds = packet.number(4)
+    return f"{text}.{microseconds:06}" if microseconds else text
 
 
-def prepared(number: int, count: int) -> bytes:
-    """The reply to a prepared statement."""
-    return b"\0" + struct.pack("<IHHBH", number, 0, count, 0, 0)
+def prepared(number: int, column_count: int, parameter_count: int) -> bytes:
+    """The first packet of the response to COM_STMT_PREPARE."""
+    return b"\0" + struct.pack("<IHHBH", number, column_count, parameter_count, 0, 0)

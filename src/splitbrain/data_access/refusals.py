@@ -10,28 +10,55 @@ from pymysql.constants import ER
 
 from splitbrain.errors import Definite
 
-__all__ = ["CONFLICTS", "MALFORMED", "SUPPORTED", "SqlError", "of_refusal", "unsupported"]
+__all__ = [
+    "CONFLICTS",
+    "MALFORMED",
+    "NO_PRIMARY_KEY",
+    "READ_ONLY_TRANSACTION",
+    "SUPPORTED",
+    "TRANSACTION_IN_PROGRESS",
+    "SqlError",
+    "of_refusal",
+    "unsupported",
+]
 
-SUPPORTED: Final = (
-    "there are CREATE and DROP of databases and tables with a primary key, INSERT, SELECT from one "
-    "table with WHERE, ORDER BY, LIMIT and FOR UPDATE, UPDATE, DELETE, BEGIN, COMMIT and ROLLBACK"
-)
+SUPPORTED: Final = "docs/mysql-front-end.md lists the supported SQL"
+NO_PRIMARY_KEY: Final = 3750
+READ_ONLY_TRANSACTION: Final = 1792
+TRANSACTION_IN_PROGRESS: Final = 1568
+"""Error numbers for which PyMySQL has no name."""
 
 _STATES: Final = {
-    ER.DUP_ENTRY: "23000",
-    ER.BAD_NULL_ERROR: "23000",
-    ER.PARSE_ERROR: "42000",
-    ER.NOT_SUPPORTED_YET: "42000",
-    ER.BAD_DB_ERROR: "42000",
+    **dict.fromkeys((ER.DUP_ENTRY, ER.BAD_NULL_ERROR), "23000"),
+    **dict.fromkeys(
+        (
+            ER.PARSE_ERROR,
+            ER.EMPTY_QUERY,
+            ER.NOT_SUPPORTED_YET,
+            ER.BAD_DB_ERROR,
+            ER.FIELD_SPECIFIED_TWICE,
+            ER.INVALID_DEFAULT,
+            ER.KEY_COLUMN_DOES_NOT_EXITS,
+            ER.MULTIPLE_PRI_KEY,
+            ER.TOO_BIG_ROWSIZE,
+            ER.WRONG_VALUE_FOR_VAR,
+        ),
+        "42000",
+    ),
     ER.NO_DB_ERROR: "3D000",
     ER.NO_SUCH_TABLE: "42S02",
     ER.BAD_TABLE_ERROR: "42S02",
     ER.TABLE_EXISTS_ERROR: "42S01",
+    ER.DUP_FIELDNAME: "42S21",
     ER.BAD_FIELD_ERROR: "42S22",
+    ER.WRONG_VALUE_COUNT_ON_ROW: "21S01",
     ER.ACCESS_DENIED_ERROR: "28000",
     ER.DATA_TOO_LONG: "22001",
     ER.WARN_DATA_OUT_OF_RANGE: "22003",
+    ER.TRUNCATED_WRONG_VALUE_FOR_FIELD: "22007",
     ER.LOCK_DEADLOCK: "40001",
+    READ_ONLY_TRANSACTION: "25006",
+    TRANSACTION_IN_PROGRESS: "25001",
 }
 
 CONFLICTS: Final = frozenset(
@@ -64,6 +91,11 @@ class SqlError(Exception):
     def state(self) -> str:
         return _STATES.get(self.number, "HY000")
 
+    @property
+    def is_rejection(self) -> bool:
+        """Whether MariaDB may accept the statement.  A rejection leaves the session as it was."""
+        return self.number in (ER.NOT_SUPPORTED_YET, NO_PRIMARY_KEY)
+
 
 def unsupported(subject: str, instead: str = SUPPORTED) -> SqlError:
     """The refusal of something that MySQL has and splitbrain does not."""
@@ -80,5 +112,11 @@ def of_refusal(refusal: Definite) -> SqlError:
     >>> of_refusal(Definite("no-leader", "n1")).number
     1205
     """
+    if refusal.code == "too-large":
+        return SqlError(
+            ER.TOO_BIG_ROWSIZE,
+            "The write is larger than the cluster's limit (8 MiB by default), and the transaction "
+            "was rolled back; use smaller values",
+        )
     number = ER.LOCK_DEADLOCK if refusal.code in CONFLICTS else ER.LOCK_WAIT_TIMEOUT
-    return SqlError(number, f"{refusal.code}: the transaction was rolled back, repeat it")
+    return SqlError(number, f"{refusal.code}: the transaction was rolled back; retry it")

@@ -73,7 +73,7 @@ class ServerOptions(msgspec.Struct, frozen=True, kw_only=True):
             raise RequestError(
                 f"--mysql and --mongo need transactions; leave out --mode {mode}"
             )
-        for package in ("bson", "mongomock", "pymysql", "sqlglot"):
+        for package in ("bson", "pymysql", "sqlglot"):
             if importlib.util.find_spec(package) is None:
                 raise NotInstalled(
                     f"the Python package {package} is missing: pip install 'splitbrain[sql]'"

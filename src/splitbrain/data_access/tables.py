@@ -3,7 +3,8 @@ r"""Rows and documents in minitikv, and their keys: one format for tables and co
 A row is a document of BSON with all its fields, those of the primary key too.  Format 1:
 
     key                                                   value
-    "sb1" "d" text(database)                              empty
+    "sb1" "d" text(database)                              its name
+    "sb1" "o" text(database)                              optional: a ``DatabaseState``
     "sb1" "t" text(database) text(table)                  JSON of ``Table``
     "sb1" "r" id text(database) text(table) part ...      BSON of the row; a part for each key column
     "sb1" "s" bytes(session)                              BSON: a session's last write, see ``mongo``
@@ -27,6 +28,7 @@ True
 
 from __future__ import annotations
 
+import base64
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import UTC, datetime
 from typing import Any, Final, Literal, TypeAlias
@@ -42,6 +44,8 @@ Row: TypeAlias = Mapping[str, Any]
 Name: TypeAlias = tuple[str, str]
 """The name of a table: its database, and its own name."""
 Kind: TypeAlias = Literal["integer", "double", "text", "bytes"]
+DatabaseState: TypeAlias = Literal["", "pads", "dropped"]
+"""``pads``: see ``Column``.  ``dropped`` marks the database that otherwise exists from the start."""
 
 _PREFIX: Final = b"sb1"
 _SIGN: Final = 2**63
@@ -53,9 +57,11 @@ class Column(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """A column of a table.
 
     Attributes:
-        length: of text and bytes, at most; 0: any.
+        length: the number in CHAR(n), VARCHAR(n), BINARY(n) or VARBINARY(n).
         between: the least and the greatest integer.
-        default: None: there is none, or it is NULL.
+        encoded_default: ``default`` in the form of JSON, where bytes are base64.
+        default_sql: how DESCRIBE shows the default, if that differs from its value.
+        pads: comparisons ignore trailing spaces, as with the collation utf8mb4_bin.
     """
 
     name: str
@@ -64,7 +70,20 @@ class Column(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     length: int = 0
     between: tuple[int, int] = (-_SIGN, _SIGN - 1)
     nullable: bool = True
-    default: int | float | str | None = None
+    encoded_default: int | float | str | None = msgspec.field(default=None, name="default")
+    default_sql: str = ""
+    pads: bool = False
+
+    @property
+    def default(self) -> int | float | str | bytes | None:
+        """The default value; None if there is none, or it is NULL."""
+        if self.kind == "bytes" and isinstance(self.encoded_default, str):
+            return base64.b64decode(self.encoded_default)
+        return self.encoded_default
+
+    def with_default(self, value: float | str | bytes | None) -> Column:
+        encoded = base64.b64encode(value).decode() if isinstance(value, bytes) else value
+        return msgspec.structs.replace(self, encoded_default=encoded)
 
 
 class Table(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -230,6 +249,15 @@ class Tables:
         key = _key(b"d", name)
         await self._lock([key])
         self._writes[key] = name.encode() if exists else None
+        await self.set_database_state(name, "")
+
+    async def database_state(self, name: str) -> str:
+        return (await self.txn.get(_key(b"o", name)) or b"").decode()
+
+    async def set_database_state(self, name: str, state: DatabaseState) -> None:
+        key = _key(b"o", name)
+        await self._lock([key])
+        self._writes[key] = state.encode() or None
 
     # -- sessions ---------------------------------------------------------------------------
 
