@@ -297,6 +297,9 @@ def test_a_table_of_sql_takes_documents_with_its_columns(memory: MemoryClient) -
                 client.test.t.insert_one({"_id": {"a": 3, "b": ""}, **fields})
         cursor.execute("SELECT * FROM t")
         assert cursor.fetchall() == ((1, "x", 5), (2, "y", 6))
+        cursor.execute("CREATE TABLE padded (k VARCHAR(5) COLLATE utf8mb4_bin PRIMARY KEY)")
+        with pytest.raises(OperationFailure, match="padded with spaces"):
+            client.test.padded.insert_one({"_id": "a "})
         client.test.free.insert_one({"x": [1], "y": "z"})
         assert cursor.execute("UPDATE free SET y = 'zz', w = 1") == 1
         assert client.test.free.find_one({}, {"_id": 0}) == {"x": [1], "y": "zz", "w": 1}

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 import bson
 
-from splitbrain.data_access.columns import stored
+from splitbrain.data_access.columns import is_plain_key, stored
 from splitbrain.data_access.mql.errors import (
     BAD_VALUE,
     INVALID_DOCUMENT,
@@ -86,6 +86,8 @@ def row_of(table: Table, document: Document, previous: Document | None = None) -
             encoded(column.default),
         )
         row[column.name] = value if is_valid else _stored_value(column, value)
+        if previous is None and column.name in key and not is_plain_key(column, value or ""):
+            raise Unsupported(f"the key {value!r:.60} in a column that is padded with spaces")
     return row
 
 
