@@ -93,7 +93,7 @@ class Sessions:
             yield session, number
 
     async def run_alone(self, command: Command, statement: Statement) -> Reply:
-        """Run a command in a transaction of its own."""
+        """Run a command in a separate transaction."""
         transactions = Transactions(self._client)
         if not command.get("maxTimeMS"):
             return await transactions.run(statement)
