@@ -246,6 +246,22 @@ def test_a_server_of_our_own_is_valid_under_kill_and_pause(tool: Any) -> None:
 
 
 @pytest.mark.processes
+def test_lost_commits_are_invalid_although_serializable_allows_them(tool: Any) -> None:
+    for seed in (2, 3, 4):  # on a busy machine a kill may find everything on disk
+        completed = tool.call(
+            "run", "append", "--system", "postgres", "--nodes", 1, "--nemesis", "kill",
+            "--seed", seed, "--nemesis-interval", 1, "--time-limit", 4, "--rate", 300, "--json",
+            "--level", "serializable", "--option", "synchronous-commit=off",
+            "--option", "catch-up-seconds=1",
+        )  # fmt: skip
+        result = json.loads(completed.stdout)
+        if result["verdict"] == "invalid":
+            break
+    assert result["checkers"]["durability"]["verdict"] == "invalid", result["summary"]
+    assert result["server"].startswith("PostgreSQL ")
+
+
+@pytest.mark.processes
 @pytest.mark.deep
 def test_writes_that_were_acknowledged_too_early_are_missed_after_a_kill(tool: Any) -> None:
     for seed in (2, 3, 4):  # on a busy machine a kill may find everything on disk
