@@ -214,10 +214,11 @@ def test_tables_of_the_previous_release_still_work(
         b'{"name":"a","kind":"text","sql_type":"text"},'
         b'{"name":"b","kind":"bytes","sql_type":"blob","default":"YWJj"},'
         b'{"name":"c","kind":"text","sql_type":"varchar"},'
+        b'{"name":"e","kind":"double","sql_type":"float","default":0.123456789},'
         b'{"name":"d","kind":"integer","sql_type":"boolean","between":[-128,127]}]}'
     )
     with connect().cursor() as cursor:
         cursor.execute("INSERT INTO t (a, c, d) VALUES ('key', 'long', TRUE)")
         cursor.execute("SELECT * FROM t WHERE a = 'key'")
-        assert cursor.fetchall() == (("key", b"abc", "long", 1),)
-        assert cursor.execute("DESCRIBE t") == 4
+        assert cursor.fetchall() == (("key", b"abc", "long", 0.123456789, 1),)
+        assert cursor.execute("DESCRIBE t") == 5

@@ -106,7 +106,7 @@ def _integer(column: Column, value: int | float | Decimal) -> int:
 
 
 def _double(column: Column, value: float) -> float:
-    if column.sql_type == "float":
+    if column.is_float:
         if abs(value) > _FLOAT_MAX:
             raise _out_of_range(column)
         value = struct.unpack("f", struct.pack("f", value))[0]

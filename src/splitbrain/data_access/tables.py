@@ -61,6 +61,7 @@ class Column(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         between: the least and the greatest integer.
         encoded_default: ``default`` in the form of JSON, where bytes are base64.
         default_sql: how DESCRIBE shows the default, if that differs from its value.
+        is_float: values have single precision.  Older tables store FLOAT and REAL as DOUBLE.
         pads: comparisons ignore trailing spaces, as with the collation utf8mb4_bin.
     """
 
@@ -72,6 +73,7 @@ class Column(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     nullable: bool = True
     encoded_default: int | float | str | None = msgspec.field(default=None, name="default")
     default_sql: str = ""
+    is_float: bool = False
     pads: bool = False
 
     @property

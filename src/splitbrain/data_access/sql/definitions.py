@@ -161,7 +161,9 @@ def _typed_column(part: Part) -> Column:
     if type_name in ("bool", "boolean"):
         type_name, length = "tinyint", 1
     if type_name in ("float", "double"):
-        return Column(name=name, kind="double", sql_type=type_name)
+        return Column(
+            name=name, kind="double", sql_type=type_name, is_float=type_name == "float"
+        )
     is_text = type_name.endswith(("char", "text"))
     is_blob = type_name.endswith(("text", "blob"))
     if length is not None and length > _LENGTHS_MAX.get(

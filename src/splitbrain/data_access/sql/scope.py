@@ -108,7 +108,7 @@ def type_of(column: Column) -> Type:
     return Type(
         column.kind,
         unsigned=column.kind == "integer" and column.between[0] == 0,
-        is_float=column.sql_type == "float",
+        is_float=column.is_float,
         collation="pad" if column.pads else "nopad",
         coercibility=COLUMN if column.kind in ("text", "bytes") else LITERAL + 1,
     )
