@@ -48,9 +48,14 @@ def routes() -> frozenset[str]:
 
 
 def mounts() -> frozenset[str]:
-    """The mount points of this machine."""
+    """The mount points of this machine, without those of tests that run in parallel."""
     points = (it.split()[4] for it in Path("/proc/1/mountinfo").read_text().splitlines())
-    return frozenset(point for point in points if not point.startswith(_ENGINE_MOUNTS))
+    other_worker = re.compile(rf"/popen-(?!{os.environ.get('PYTEST_XDIST_WORKER')}/)gw\d+/")
+    return frozenset(
+        point
+        for point in points
+        if not point.startswith(_ENGINE_MOUNTS) and not other_worker.search(point)
+    )
 
 
 def settings() -> dict[str, str]:
