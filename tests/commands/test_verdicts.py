@@ -35,7 +35,8 @@ def run(invoke: Invoke, words: str, workload: str = "register") -> Result:
 def test_a_valid_run_exits_0_and_leaves_all_its_files(invoke: Invoke, tmp_path: Path) -> None:
     result = run(invoke, "--time-limit 4 --nemesis partition --nemesis-interval 1 --seed 3")
     assert result.exit_code == 0
-    first, sentence, counts, run_line, report_line = result.stdout.splitlines()
+    first, sentence, counts, server, run_line, report_line = result.stdout.splitlines()
+    assert server.startswith("server  minitikv ")
     assert "faults: partition, seed 3" in first
     assert sentence.startswith("VALID: ")
     assert "operations in" in counts

@@ -94,7 +94,7 @@ def test_a_linearizable_cluster_keeps_weaker_promises(trial: Trial) -> None:
         assert rejudged.result.checkers["staleness"].stats["stale"] == 0
         convergence = rejudged.result.checkers["convergence"].stats
         assert convergence["compared"] == convergence["keys"] > 5
-        assert "lost" not in rejudged.result.stats  # neither checker can tell
+        assert rejudged.result.stats["lost"] == 0
 
 
 @pytest.mark.parametrize(
