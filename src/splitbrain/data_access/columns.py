@@ -9,6 +9,7 @@ from decimal import Decimal
 from typing import Any, Final
 
 from pymysql.constants import ER
+from sqlglot import exp
 
 from splitbrain.data_access.refusals import SqlError, unsupported
 from splitbrain.data_access.sql.values import (
@@ -23,7 +24,15 @@ from splitbrain.data_access.sql.values import (
 )
 from splitbrain.data_access.tables import Column
 
-__all__ = ["BLOB_BYTES", "base_type", "capacity", "indexed", "is_plain_key", "stored"]
+__all__ = [
+    "BLOB_BYTES",
+    "base_type",
+    "capacity",
+    "columns_of",
+    "indexed",
+    "is_plain_key",
+    "stored",
+]
 
 BLOB_BYTES: Final = {"tiny": 2**8 - 1, "": 2**16 - 1, "medium": 2**24 - 1, "long": 2**32 - 1}
 """The capacity of TEXT and BLOB types, by the prefix of their names."""
@@ -41,7 +50,8 @@ def capacity(column: Column) -> tuple[int, bool]:
     if name.endswith(("text", "blob")):
         return BLOB_BYTES[name[:-4]], True
     # Earlier versions stored types without a length, and did not limit their values.
-    return column.length if "(" in column.sql_type else BLOB_BYTES["long"], False
+    has_length = column.length or "(" in column.sql_type
+    return column.length if has_length else BLOB_BYTES["long"], False
 
 
 def stored(column: Column, value: Any, type_: Type = ANY) -> Any:
@@ -115,6 +125,8 @@ def _double(column: Column, value: float) -> float:
 
 def _string(column: Column, value: Any, type_: Type) -> str | bytes:
     limit, is_blob = capacity(column)
+    if isinstance(value, Decimal) and type_ is ANY:
+        value = f"{value:f}"
     data: Any = displayed(type_, value)
     if not _has_one_notation(value, type_) or (isinstance(value, float) and len(data) > limit):
         raise unsupported(f"storing {value} in the column '{column.name}'", "use CONCAT(value)")
@@ -168,5 +180,12 @@ def indexed(columns: Sequence[Column], name: str, value: Any) -> Any:
         return value if isinstance(value, int) and -(2**63) <= value < 2**63 else None
     if column.kind == "bytes":
         return as_bytes(value) if isinstance(value, str | bytes) else None
-    is_exact = isinstance(value, str) and is_utf8(value)
+    is_exact = column.kind == "text" and isinstance(value, str) and is_utf8(value)
     return value if is_exact and (not column.pads or is_plain_key(column, value)) else None
+
+
+def columns_of(create: exp.Create) -> tuple[tuple[str, ...], tuple[Column, ...]]:
+    """The primary key and the columns of a CREATE TABLE; kept for programs of the first release."""
+    from splitbrain.data_access.released import statements
+
+    return statements.columns_of(create)

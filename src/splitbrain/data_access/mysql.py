@@ -2,8 +2,8 @@
 
 The package mysql-mimic speaks this protocol, too.  But it keeps a connection whose login it has
 refused, puts the values of prepared statements into the text without escaping them, and cannot send
-the error numbers of conflicts, nor how many rows a statement has changed.  So ``packets`` has the few
-packets that are needed, and sqlglot parses the SQL.
+the error numbers of conflicts, nor how many rows a statement has changed.  So ``mysql_packets`` has
+the few packets that are needed, and sqlglot parses the SQL.
 
 **The outcome of a transaction.**  After error 1213 (a conflict) and 1205 (no store answered in time) it
 was certainly rolled back.  If its outcome is unknown, the connection is closed without an answer, as
@@ -25,7 +25,7 @@ from typing import Final
 from pymysql.constants import CLIENT, COMMAND, ER, SERVER_STATUS
 
 from splitbrain.cluster import Client
-from splitbrain.data_access import packets
+from splitbrain.data_access import mysql_packets as packets
 from splitbrain.data_access.refusals import (
     MALFORMED,
     SUPPORTED,

@@ -59,7 +59,7 @@ class Column(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     Attributes:
         length: the number in CHAR(n), VARCHAR(n), BINARY(n) or VARBINARY(n).
         between: the least and the greatest integer.
-        encoded_default: ``default`` in the form of JSON, where bytes are base64.
+        default: a number, text or bytes; None if there is none, or it is NULL.
         default_sql: how DESCRIBE shows the default, if that differs from its value.
         is_float: values have single precision.  Older tables store FLOAT and REAL as DOUBLE.
         pads: comparisons ignore trailing spaces, as with the collation utf8mb4_bin.
@@ -71,21 +71,10 @@ class Column(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     length: int = 0
     between: tuple[int, int] = (-_SIGN, _SIGN - 1)
     nullable: bool = True
-    encoded_default: int | float | str | None = msgspec.field(default=None, name="default")
+    default: Any = None
     default_sql: str = ""
     is_float: bool = False
     pads: bool = False
-
-    @property
-    def default(self) -> int | float | str | bytes | None:
-        """The default value; None if there is none, or it is NULL."""
-        if self.kind == "bytes" and isinstance(self.encoded_default, str):
-            return base64.b64decode(self.encoded_default)
-        return self.encoded_default
-
-    def with_default(self, value: float | str | bytes | None) -> Column:
-        encoded = base64.b64encode(value).decode() if isinstance(value, bytes) else value
-        return msgspec.structs.replace(self, encoded_default=encoded)
 
 
 class Table(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -126,6 +115,18 @@ class Span(msgspec.Struct, frozen=True):
     def below(cls, start: bytes) -> Span:
         """All longer keys with this prefix."""
         return cls(start, start + _AFTER)
+
+
+def _decode_table(data: bytes) -> Table:
+    """A stored table.  In its JSON, default values that are bytes are base64."""
+    table = msgspec.json.decode(data, type=Table)
+    columns = tuple(
+        msgspec.structs.replace(column, default=base64.b64decode(column.default))
+        if column.kind == "bytes" and column.default is not None
+        else column
+        for column in table.columns
+    )
+    return msgspec.structs.replace(table, columns=columns)
 
 
 def _key(kind: bytes, *names: str, id: int | None = None) -> bytes:  # noqa: A002 - the format's word
@@ -185,7 +186,7 @@ class Tables:
         """The table of this name, or None."""
         if name not in self._tables:
             data = await self.txn.get(_key(b"t", *name))
-            self._tables[name] = None if data is None else msgspec.json.decode(data, type=Table)
+            self._tables[name] = None if data is None else _decode_table(data)
         return self._tables[name]
 
     async def create(
@@ -231,7 +232,7 @@ class Tables:
     async def _tables_below(self, prefix: bytes) -> list[Table]:
         span = Span.below(prefix)
         pairs = await self.txn.scan(span.start, span.end)
-        return [msgspec.json.decode(data, type=Table) for _, data in pairs]
+        return [_decode_table(data) for _, data in pairs]
 
     # -- databases --------------------------------------------------------------------------
 

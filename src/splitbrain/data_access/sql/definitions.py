@@ -137,7 +137,7 @@ def _column(part: Part, context: Context, *, table_pads: bool) -> Column:
         raise unsupported("DEFAULT NULL in a primary key", "omit it")
     if isinstance(result, str | bytes) and capacity(column)[1]:
         column = msgspec.structs.replace(column, default_sql=_default_sql(default, value))
-    return column.with_default(result)
+    return msgspec.structs.replace(column, default=result)
 
 
 def _default_sql(default: Part, value: Expression) -> str:

@@ -49,15 +49,15 @@ from splitbrain.data_access.transactions import (
     purge,
 )
 
-__all__ = ["Session"]
+__all__ = ["LEVELS", "PLANS", "Session", "new_value", "with_names"]
 
-_LEVELS: Final[Mapping[str, TxnOptions]] = {
+LEVELS: Final[Mapping[str, TxnOptions]] = {
     "READ-UNCOMMITTED": READ_COMMITTED,
     "READ-COMMITTED": READ_COMMITTED,
     "REPEATABLE-READ": SNAPSHOT,
     "SERIALIZABLE": SERIALIZABLE,
 }
-_PLANS: Final[Mapping[type[exp.Expr], type[Query | Insert | Update | Delete]]] = {
+PLANS: Final[Mapping[type[exp.Expr], type[Query | Insert | Update | Delete]]] = {
     exp.Select: Query,
     exp.Insert: Insert,
     exp.Update: Update,
@@ -131,7 +131,7 @@ class Session:
         table = await Transactions(self._client).run(
             functools.partial(existing_table, name=name)
         )
-        plan = _PLANS[type(node)](node, table, context)
+        plan = PLANS[type(node)](node, table, context)
         return (plan.columns or ()) if isinstance(plan, Query) else ()
 
     async def use(self, database: str) -> None:
@@ -188,11 +188,11 @@ class Session:
             self._check_writable()
 
         async def statement(tables: Tables) -> Result:
-            plan = _PLANS[type(node)](node, await existing_table(tables, name), context)
+            plan = PLANS[type(node)](node, await existing_table(tables, name), context)
             return self._sendable(await plan.run(tables))
 
         was_open, overrides = self.transactions.is_open, self._overrides
-        options = _LEVELS[self._characteristic(_ISOLATION)]
+        options = LEVELS[self._characteristic(_ISOLATION)]
         if not was_open and not self.variables["autocommit"]:
             self._open_transaction()
         is_undone = False
@@ -233,7 +233,7 @@ class Session:
 
     def _open_transaction(self) -> None:
         self._overrides = {name: self._characteristic(name) for name in CHARACTERISTICS}
-        self.transactions.begin(_LEVELS[self._overrides[_ISOLATION]])
+        self.transactions.begin(LEVELS[self._overrides[_ISOLATION]])
 
     async def _commit(self) -> None:
         self._overrides = {}
@@ -267,7 +267,7 @@ class Session:
         variables, overrides, commits = self.variables, self._overrides, False
         for part in root.parts:
             if part.label == "names":
-                variables = _with_names(variables, part)
+                variables = with_names(variables, part)
                 continue
             target = part.all("target")[0].tokens[0]
             scope, _, name = target.value.rpartition(".")
@@ -277,7 +277,7 @@ class Session:
             for_next = target.kind == "variable" and not scope and name in CHARACTERISTICS
             had_autocommit = variables["autocommit"]
             variables, overrides = self._assigned(
-                variables, overrides, name, _new_value(name, part, context), for_next=for_next
+                variables, overrides, name, new_value(name, part, context), for_next=for_next
             )
             commits |= variables["autocommit"] and not had_autocommit
         if commits and overrides != self._overrides:
@@ -359,7 +359,8 @@ def _characteristics(root: Part) -> dict[str, Any]:
     return characteristics
 
 
-def _with_names(variables: Variables, part: Part) -> Variables:
+def with_names(variables: Variables, part: Part) -> Variables:
+    """The variables after SET NAMES or SET CHARACTER SET."""
     charset = part.text("charset")
     is_default = part.all("charset")[0].tokens[0].key == "DEFAULT"
     variables = variables.with_names(
@@ -370,7 +371,8 @@ def _with_names(variables: Variables, part: Part) -> Variables:
     return variables.changed("character_set_connection", "utf8mb4")  # that of the database
 
 
-def _new_value(name: str, part: Part, context: Context) -> Any:
+def new_value(name: str, part: Part, context: Context) -> Any:
+    """The value that one assignment of a SET gives to this variable."""
     if value := part.get("value"):
         tree = tree_of(value)
         if tree.find(exp.Column):

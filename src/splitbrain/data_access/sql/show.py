@@ -21,7 +21,7 @@ from splitbrain.data_access.sql.values import COLUMN, SYSTEM_TEXT, Type, constan
 from splitbrain.data_access.sql.variables import Variables
 from splitbrain.data_access.tables import Column, Table, Tables
 
-__all__ = ["show_schema", "show_variables"]
+__all__ = ["filtered", "show_schema", "show_variables"]
 
 _TEXT: Final = msgspec.structs.replace(SYSTEM_TEXT, coercibility=COLUMN)
 _CASE_SENSITIVE: Final = Type("text", coercibility=COLUMN)
@@ -43,7 +43,7 @@ def show_variables(context: Context) -> Result:
     root = context.statement.root
     variables = Variables() if root.get("global") else context.variables
     rows = variables.rows() if root.get("variables") else ()
-    return _filtered(context, ("Variable_name", "Value"), rows, _TEXT)
+    return filtered(context, ("Variable_name", "Value"), rows, _TEXT)
 
 
 async def show_schema(context: Context, tables: Tables) -> Result:
@@ -54,18 +54,18 @@ async def show_schema(context: Context, tables: Tables) -> Result:
         name = name_of(table, context, root.text("database"))
         fields = _fields(await existing_table(tables, name))
         titles = ("Field", "Type", "Null", "Key", "Default", "Extra")
-        return _filtered(context, titles, fields, _TEXT)
+        return filtered(context, titles, fields, _TEXT)
     if root.get("databases"):
         names = set(await tables.databases())
         if await has_database(tables, FIRST_DATABASE):
             names.add(FIRST_DATABASE)
         rows = [(name,) for name in sorted(names)]
-        return _filtered(context, (f"Database{suffix}",), rows, _CASE_SENSITIVE)
+        return filtered(context, (f"Database{suffix}",), rows, _CASE_SENSITIVE)
     database, _ = context.table_name(root.text("database"), "")
     if not await has_database(tables, database):
         raise SqlError(ER.BAD_DB_ERROR, f"Unknown database '{database}'")
     count = 2 if root.get("full") else 1
-    return _filtered(
+    return filtered(
         context,
         (f"Tables_in_{database}{suffix}", "Table_type")[:count],
         [(name, "BASE TABLE")[:count] for name in await tables.names(database)],
@@ -107,7 +107,7 @@ def _default(column: Column) -> str | None:
     return f"'{text.translate(_ESCAPES)}'" if is_blob else text
 
 
-def _filtered(
+def filtered(
     context: Context, titles: Sequence[str], rows: Sequence[Sequence[Any]], like_type: Type
 ) -> Result:
     """The rows that meet the WHERE clause, or whose first column matches the LIKE pattern."""

@@ -37,11 +37,15 @@ __all__ = [
     "Login",
     "Prepared",
     "Reader",
+    "binary_row",
     "column",
     "end",
     "error",
+    "field_type_of",
     "greeting",
     "ok",
+    "packed",
+    "parameter",
     "prepared",
     "proves",
     "resolved",
@@ -247,19 +251,19 @@ def resolved(type_: Type, values: Iterable[Any]) -> Type:
     return Type("bytes" if any(issubclass(kind, bytes) for kind in kinds) else "text")
 
 
-def _field_type(type_: Type) -> int:
+def field_type_of(type_: Type) -> int:
     return int(FIELD_TYPE.FLOAT if type_.is_float else _FIELD_TYPES[type_.kind])
 
 
-def column(name: str, type_: Type) -> bytes:
-    """The definition of a column of a result."""
+def column(name: str, type_: Type, field_type: int | None = None) -> bytes:
+    """The definition of a column of a result; by default, ``field_type`` follows from the type."""
     is_text = type_.kind in ("text", "any")
     names = (b"def", b"", b"", b"", name.encode("utf-8", "replace"), b"")
     details = struct.pack(
         "<HIBHB",
         _UTF8 if is_text else _BINARY,
         _NUMBER_WIDTH if type_.is_number else 2**24,
-        _field_type(type_),
+        field_type_of(type_) if field_type is None else field_type,
         (0 if is_text else FLAG.BINARY) | (FLAG.UNSIGNED if type_.unsigned else 0),
         31 if type_.kind == "double" else type_.scale,
     )
@@ -274,15 +278,28 @@ def row(values: Sequence[Any], types: Sequence[Type], *, binary: bool) -> bytes:
             b"\xfb" if value is None else sized(displayed(type_, value))
             for value, type_ in pairs
         )
-    nulls = sum(1 << (index + 2) for index, value in enumerate(values) if value is None)
-    parts = [b"\0", nulls.to_bytes((len(values) + 9) // 8, "little")]
-    for value, type_ in pairs:
-        if value is not None:
-            form = _struct_format(_field_type(type_), unsigned=type_.unsigned)
-            parts.append(
-                struct.pack(f"<{form}", value) if form else sized(displayed(type_, value))
-            )
-    return b"".join(parts)
+    return binary_row(
+        [
+            None
+            if value is None
+            else packed(value, field_type_of(type_), unsigned=type_.unsigned)
+            or sized(displayed(type_, value))
+            for value, type_ in pairs
+        ]
+    )
+
+
+def binary_row(fields: Sequence[bytes | None]) -> bytes:
+    """A row of encoded values; None is NULL."""
+    nulls = sum(1 << (index + 2) for index, field in enumerate(fields) if field is None)
+    bitmap = nulls.to_bytes((len(fields) + 9) // 8, "little")
+    return b"\0" + bitmap + b"".join(filter(None, fields))
+
+
+def packed(value: Any, field_type: int, *, unsigned: bool = False) -> bytes:
+    """A number in binary form; empty if values of this type are sent as text."""
+    form = _struct_format(field_type, unsigned=unsigned)
+    return struct.pack(f"<{form}", value) if form else b""
 
 
 def _struct_format(field_type: int, *, unsigned: bool) -> str:
@@ -343,11 +360,12 @@ class Prepared(msgspec.Struct, kw_only=True):
             elif nulls >> index & 1 or kind & 0xFF == FIELD_TYPE.NULL:
                 values.append(constant(NULL, None))
             else:
-                values.append(_value(packet, kind, text_type))
+                values.append(parameter(packet, kind, text_type))
         return values
 
 
-def _value(packet: Reader, kind: int, text_type: Type) -> Expression:
+def parameter(packet: Reader, kind: int, text_type: Type) -> Expression:
+    """Read a parameter that is not NULL; ``kind`` is its field type with the flag for UNSIGNED."""
     field_type, unsigned = kind & 0xFF, bool(kind >> 15)
     if form := _struct_format(field_type, unsigned=unsigned):
         number = packet.struct(form)

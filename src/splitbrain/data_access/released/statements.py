@@ -1,0 +1,102 @@
+"""Statements over the tables of one transaction.  Each function raises SqlError if it fails."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+import msgspec
+from sqlglot import exp
+
+from splitbrain.data_access.refusals import unsupported
+from splitbrain.data_access.released.expressions import plain
+from splitbrain.data_access.released.trees import context_of, refuse_others, sql_of, table_name
+from splitbrain.data_access.sql import definitions, schema, scope
+from splitbrain.data_access.sql import show as shows
+from splitbrain.data_access.sql.queries import Query
+from splitbrain.data_access.sql.rows import existing_table
+from splitbrain.data_access.sql.sessions import PLANS
+from splitbrain.data_access.sql.values import COLUMN, Type
+from splitbrain.data_access.tables import Column, Table, Tables
+
+
+class Result(msgspec.Struct, frozen=True, kw_only=True):
+    """The result of a statement; ``columns`` is None if it returns no rows."""
+
+    columns: tuple[str, ...] | None = None
+    rows: Sequence[Sequence[Any]] = ()
+    changed: int = 0
+    matched: int = 0
+
+
+def result_of(result: scope.Result, node: exp.Expr) -> Result:
+    if result.columns is None:
+        matched = result.changed if isinstance(node, exp.Delete) else result.matched
+        return Result(changed=result.changed, matched=matched or 0)
+    names, types = zip(*result.columns, strict=True)
+    rows = [list(map(plain, types, row)) for row in result.rows]
+    return Result(columns=names, rows=rows if isinstance(node, exp.Select) else result.rows)
+
+
+async def execute(node: exp.Expr, tables: Tables, database: str) -> Result:
+    """Execute a SELECT, INSERT, UPDATE or DELETE; its writes are buffered in ``tables``."""
+    context = context_of(sql_of(node), database, "rows")
+    tree = context.statement.tree
+    if tree is None or (target := tree.find(exp.Table)) is None:
+        return select_values(node)
+    table = await existing_table(tables, table_name(target, database))
+    return result_of(await PLANS[type(tree)](tree, table, context).run(tables), node)
+
+
+def select_values(node: exp.Expr) -> Result:
+    """Execute a SELECT without FROM."""
+    context = context_of(sql_of(node), "", "rows")
+    tree = context.statement.tree
+    if tree is None or tree.find(exp.Table):
+        raise unsupported("a table in select_values", "use execute")
+    return result_of(Query(tree, None, context).run_without_table(), node)
+
+
+def columns_of(create: exp.Create) -> tuple[tuple[str, ...], tuple[Column, ...]]:
+    """The primary key and the columns of a CREATE TABLE."""
+    context = context_of(sql_of(create), "", "create_table")
+    key, columns = definitions.columns_of(context, database_pads=False)
+    return tuple(key), tuple(columns)
+
+
+async def define(node: exp.Create | exp.Drop, tables: Tables, database: str) -> Sequence[Table]:
+    """Execute a CREATE or DROP, and return the dropped tables, whose rows can be removed."""
+    labels = ("create_table", "create_database", "drop_table", "drop_database")
+    context = context_of(sql_of(node), database, *labels)
+    schema.check(context)
+    outcome = await schema.define(context, tables)
+    if outcome.error is not None:
+        raise outcome.error
+    return outcome.dropped
+
+
+async def show(node: exp.Expr, tables: Tables, database: str) -> Result:
+    """Execute SHOW DATABASES, SHOW TABLES, SHOW COLUMNS or DESCRIBE."""
+    context = context_of(sql_of(node), database, "show")
+    if not any(map(context.statement.root.get, ("databases", "tables", "table"))):
+        raise unsupported(f"SHOW {node.name} in this function", "use Session.run")
+    return result_of(await shows.show_schema(context, tables), node)
+
+
+def filtered(
+    node: exp.Expr, columns: Sequence[str], rows: Sequence[Sequence[object]]
+) -> Result:
+    """The rows that meet the LIKE (of the first column) or the WHERE of a SHOW."""
+    refuse_others(node, "this", "db", "target", "like", "where", "full", "global_", "kind")
+    args = node.copy().args
+    status = exp.Show(this="STATUS", like=args.get("like"), where=args.get("where"))
+    context = context_of(sql_of(status))
+    has_case = node.name.upper() in ("DATABASES", "SCHEMAS", "TABLES")
+    type_ = Type("text", collation="nopad" if has_case else "general", coercibility=COLUMN)
+    rows = [row[: len(columns)] for row in rows]
+    texts = [tuple(None if value is None else str(value) for value in row) for row in rows]
+    kept = set(shows.filtered(context, columns, texts, type_).rows)
+    return Result(
+        columns=tuple(columns),
+        rows=[row for row, text in zip(rows, texts, strict=True) if text in kept],
+    )

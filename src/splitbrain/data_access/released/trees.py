@@ -1,0 +1,97 @@
+"""Trees of sqlglot, and their way back to statements of the engine."""
+
+from __future__ import annotations
+
+import sqlglot
+from pymysql.constants import ER
+from sqlglot import TokenType, exp
+
+from splitbrain.data_access.refusals import SUPPORTED, SqlError, unsupported
+from splitbrain.data_access.sql import syntax
+from splitbrain.data_access.sql.scope import Context
+from splitbrain.data_access.sql.values import Expression
+from splitbrain.data_access.sql.variables import Variables
+from splitbrain.data_access.tables import Name
+
+
+def parsed(sql: str) -> exp.Expr | None:
+    """The only statement in a text; None if it has only comments."""
+    try:
+        nodes = [node for node in sqlglot.parse(sql, dialect="mysql") if node is not None]
+    except (sqlglot.errors.SqlglotError, RecursionError):
+        syntax.parsed(sql)  # its error has the position
+        raise SqlError(ER.PARSE_ERROR, f"This SQL cannot be parsed; {SUPPORTED}") from None
+    if len(nodes) > 1:
+        raise unsupported("more than one statement at a time", "send them one by one")
+    if not nodes:
+        return None
+    # Trees omit words such as AND CHAIN, so the text is used unless the caller changes the tree.
+    nodes[0].meta["source"] = (sql, nodes[0].copy())
+    return nodes[0]
+
+
+def numbered(sql: str) -> tuple[str, int]:
+    """A statement with :v0, :v1 and so on for its question marks, and their number."""
+    try:
+        tokens = sqlglot.tokenize(sql, read="mysql")
+    except sqlglot.errors.SqlglotError:
+        return sql, 0  # ``parsed`` reports the error
+    offsets = [token.start for token in tokens if token.token_type is TokenType.PLACEHOLDER]
+    for index, offset in reversed([*enumerate(offsets)]):
+        sql = f"{sql[:offset]}:v{index}{sql[offset + 1 :]}"
+    return sql, len(offsets)
+
+
+def table_name(node: exp.Expr, database: str) -> Name:
+    """The name of a table; SqlError if no database is selected."""
+    if not isinstance(node, exp.Table) or node.catalog or node.args.get("joins"):
+        raise unsupported(f"{node.sql('mysql')!r:.60}", "give the name of one table")
+    if not (node.db or database):
+        raise SqlError(ER.NO_DB_ERROR, "No database selected; select one with USE")
+    return node.db or database, node.name
+
+
+def refuse_others(node: exp.Expr, *clauses: str) -> None:
+    """Reject all clauses of a node except these."""
+    for name, value in node.args.items():
+        if value and name not in clauses:
+            raise unsupported(f"{name.strip('_').upper()} in {node.key.upper()}")
+
+
+def sql_of(node: exp.Expr) -> str:
+    sql, original = node.meta.get("source", ("", None))
+    if original is not None and original.sql("mysql") == node.sql("mysql"):
+        return str(sql)
+    if isinstance(node, exp.Transaction):
+        return f"START TRANSACTION {', '.join(node.args.get('modes') or ())}"
+    if any(item.text("kind") == "TRANSACTION" for item in node.find_all(exp.SetItem)):
+        raise unsupported("this tree of SET TRANSACTION", "it has no scope; use parsed()")
+    node = node.copy()
+    for part in list(node.find_all(exp.Not)):  # ``a NOT IN (1) = b`` is written with NOT first
+        if isinstance(part.parent, exp.Predicate):
+            part.replace(exp.paren(part))
+    try:
+        sql = node.sql("mysql", comments=False, unsupported_level=sqlglot.ErrorLevel.RAISE)
+    except sqlglot.errors.UnsupportedError as error:
+        raise unsupported(f"this {node.key.upper()}", str(error)) from None
+    locks = node.args.get("locks")
+    return str(
+        sql.removesuffix("FOR SHARE") + "LOCK IN SHARE MODE"
+        if locks and sql.endswith("FOR SHARE")
+        else sql
+    )
+
+
+class _NoFunctions(dict[str, Expression]):
+    def __missing__(self, name: str) -> Expression:
+        raise unsupported("a function of the session", "use Session.run")
+
+
+def context_of(sql: str, database: str = "", *labels: str) -> Context:
+    """The context of a statement outside a session.  If labels are given, it must have one of them."""
+    statement = syntax.parsed(sql)
+    if not statement or statement.parameters or (labels and statement.root.label not in labels):
+        raise unsupported(f"{sql!r:.60} in this function")
+    return Context(
+        statement=statement, variables=Variables(), database=database, functions=_NoFunctions()
+    )
