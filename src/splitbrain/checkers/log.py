@@ -107,7 +107,7 @@ def check_logs(logs: Mapping[Any, Log]) -> Result:
             f"no poll returned {stats['unobserved']} of {stats['sent']} acknowledged messages"
         )
         return unknown("unobserved", text, stats=stats, kernel="log")
-    summary = f"{stats['sent']} messages, each at an offset of its own, none skipped"
+    summary = f"{stats['sent']} messages, each at a unique offset, none skipped"
     return result("log", anomalies, stats, summary)
 
 
@@ -235,7 +235,7 @@ class _Analysis:
         newest = -1
         for invoke, end, start, messages in self._polls:
             if start is not None and start > newest + 1:
-                # Polls that had begun by then may have moved the consumer's offset, too.
+                # Polls that had begun by then may also have moved the consumer's offset.
                 others = (p for p in self._polls if p.invoke.index < end.index < p.end.index)
                 if all(offset < start - 1 for poll in others for offset, _ in poll.messages):
                     text = f"process {invoke.process} started at offset {start}, after all read so far"

@@ -230,7 +230,7 @@ def test_a_plug_in_that_workers_lack_is_named(
     (tmp_path / "beside").mkdir()
     (tmp_path / "beside" / "plugin.py").touch()
     monkeypatch.chdir(tmp_path / "beside")
-    missing = r"the plug-in file plugin\.py is missing on the worker tcp:"
+    missing = r"the plugin file plugin\.py is missing on the worker tcp:"
     with LocalWorkers(1) as local_workers, pytest.raises(HostError, match=missing):
         connect_when_ready(cluster, local_workers, ("plugin.py",))
 

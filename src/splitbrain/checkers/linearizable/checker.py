@@ -351,7 +351,7 @@ class _Keys:
         if not versions:
             return False
         part = budget.part(budget.remaining_s() / 4)
-        # The search is slow on long queues, and the order of their own engine often fits.
+        # The search is slow on long queues, and the order from the queue engine often fits.
         outcome = (
             _distinct(calls, self.model, part, STEPS_FIRST) if self.engine == "auto" else None
         )

@@ -55,13 +55,13 @@ def succeeded(history: History) -> Iterator[tuple[Op, Op]]:
 
 
 def require_acknowledgement(invoke: Op, completion: Op, model: str) -> None:
-    """Raise BadOperation if the response to a change has a value of its own."""
+    """Raise BadOperation if the response to a change has an unexpected value."""
     if not is_acknowledgement(invoke, completion):
         raise unusable(
             completion,
             model,
             f"it must be nil, true, false (refused) or the value of the request, "
-            f"{excerpt(invoke.value)}; a revision belongs in a field of its own, for --order",
+            f"{excerpt(invoke.value)}; put a revision in a separate field, and name it with --order",
         )
 
 

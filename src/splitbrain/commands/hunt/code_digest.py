@@ -52,7 +52,7 @@ class Code(msgspec.Struct, frozen=True, kw_only=True):
                 "there, and restart the worker"
             )
         for label, own_digests, digests in (
-            ("the plug-in file", self.plugins, other.plugins),
+            ("the plugin file", self.plugins, other.plugins),
             ("the plugins' module", self.modules, other.modules),
         ):
             for name, own_digest in own_digests.items():

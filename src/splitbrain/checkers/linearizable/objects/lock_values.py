@@ -112,7 +112,7 @@ def with_owners_of_responses(history: History) -> History:
 
 
 def with_fences_as_entries(history: History) -> History:
-    """If one acquire returned a number of its own, all that returned a number returned a fence."""
+    """Treat the numbers that acquires return as fences, unless they all just echo their requests."""
     numeric = [
         (invoke, end)
         for invoke, end in succeeded(history)

@@ -289,7 +289,7 @@ class Semaphore(Mutex):
         return invoke.f, None if permits == 1 else permits, ANY
 
     def split(self, history: History) -> Mapping[Any, History]:
-        """Each key is a semaphore of its own.  The id of a request is not a number of permits."""
+        """Each key is a separate semaphore.  A request id is not a permit count."""
         return super().split(
             without_request_ids(history) if has_request_ids(history) else history
         )
