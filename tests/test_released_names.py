@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import subprocess
 import sys
 from importlib import import_module
 from pathlib import Path
@@ -27,7 +28,6 @@ from splitbrain.history.history import History
 from splitbrain.history.jsonl import decode_history, encode_op
 from splitbrain.history.op import Op
 from splitbrain.history.porcupine import history_of_lines, read_etcd_log, read_kv_text
-from splitbrain.moved_modules import MOVED
 from splitbrain.nemesis import custom
 
 RELEASED = Path(__file__).with_name("released_names.txt")
@@ -40,7 +40,7 @@ def test_released_names_can_be_imported() -> None:
         module, _, names = line.partition(": ")
         module_ = import_module(module)
         missing += [f"{module}.{name}" for name in names.split() if not hasattr(module_, name)]
-    assert not missing, "names that moved: see splitbrain/moved_modules.py"
+    assert not missing, "add these names to the tables in splitbrain/_compat"
 
 
 def operation(process: int, f: str, value: object, result: object = None) -> list[Op]:
@@ -162,12 +162,28 @@ def test_a_module_whose_names_moved_gives_the_objects_of_today() -> None:
         from splitbrain.nemesis.own import CustomFault  # noqa: F401
 
 
-def test_a_module_that_moved_exists_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    old_module = import_module("splitbrain.history.edn_reader")
-    assert old_module is import_module("splitbrain.history.edn_data")
-    monkeypatch.setitem(MOVED, "splitbrain.past", "splitbrain.history")
-    op_module = import_module("splitbrain.past.op")
-    monkeypatch.delitem(sys.modules, "splitbrain.past")
-    monkeypatch.delitem(sys.modules, "splitbrain.past.op")
-    assert op_module.Op is Op
-    assert (op_module.__name__, op_module.__spec__.name) == ("splitbrain.history.op",) * 2  # type: ignore[union-attr]
+def test_patching_an_old_module_affects_the_current_one(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    old = import_module("splitbrain.history.edn_reader")
+    current = sys.modules[Reader.__module__]
+    with monkeypatch.context() as patch:
+        patch.setattr(old, "Reader", None)
+        assert (old.Reader, current.Reader) == (None, None)
+    assert old.Reader is current.Reader is Reader
+
+
+def test_old_names_are_loaded_only_on_request(tmp_path: Path) -> None:
+    program = f"""
+import sys
+from splitbrain.cli import main
+try:
+    main(["run", "register", "--on", "sim", "--nemesis", "all", "--time-limit", "2", "--seed", "1",
+          "--store", {str(tmp_path)!r}])
+except SystemExit as exit:
+    assert exit.code in (0, 3), exit.code
+assert "splitbrain._compat" not in sys.modules
+from splitbrain.results.runs import Run, StoredRun
+assert Run is StoredRun
+"""
+    subprocess.run([sys.executable, "-W", "error", "-c", program], check=True)

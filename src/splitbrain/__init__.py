@@ -7,22 +7,10 @@ this package too and must not pay for numpy or networkx.
 from __future__ import annotations
 
 import sys
+from importlib import import_module
+from importlib.machinery import ModuleSpec, PathFinder
+from types import ModuleType
 from typing import Any
-
-
-class _MovedModules:
-    """Finds modules by names that they had before; asked last, so that other imports cost nothing."""
-
-    def find_spec(self, fullname: str, path: Any = None, target: Any = None) -> Any:
-        table = "splitbrain.moved_modules"
-        if not fullname.startswith("splitbrain.") or fullname == table:
-            return None
-        from splitbrain.moved_modules import find_spec
-
-        return find_spec(fullname)
-
-
-sys.meta_path.append(_MovedModules())
 
 __version__ = "0.1.0"
 
@@ -77,6 +65,59 @@ __all__ = [
 def __getattr__(name: str) -> Any:
     if name not in _HOMES:
         raise AttributeError(f"module 'splitbrain' has no attribute {name!r}")
-    import importlib
+    return getattr(import_module(_HOMES[name]), name)
 
-    return getattr(importlib.import_module(_HOMES[name]), name)
+
+# The rest of this file passes requests for missing modules and attributes to ``_compat``.
+
+_FORMER_PACKAGES = frozenset(
+    f"splitbrain.commands.{name}" for name in ("drill", "experiment", "hunt")
+)
+"""Modules that were packages.  Python imports their old submodules only if they have a ``__path__``."""
+
+
+class _Module(ModuleType):
+    """The class of every module of splitbrain; it looks up missing attributes among the old names."""
+
+    def __setattr__(self, name: str, value: Any) -> None:
+        # Python binds each module to its package after importing it, so the class spreads from here.
+        _adopt(f"{self.__name__}.{name}", value)
+        super().__setattr__(name, value)
+
+    def __getattr__(self, name: str) -> Any:
+        # ``from package import module`` tries the attribute before it imports the module.
+        if (name.startswith("_") and name != "__all__") or PathFinder.find_spec(
+            name, vars(self).get("__path__", [])
+        ):
+            raise AttributeError(f"module {self.__name__!r} has no attribute {name!r}")
+        return import_module("splitbrain._compat").attribute(self.__name__, name)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return import_module, (self.__name__,)
+
+
+def _adopt(full_name: str, value: Any) -> None:
+    """If the value is the module of that name, make it and its loaded submodules ``_Module``s."""
+    if type(value) is ModuleType and value.__name__ == full_name:
+        value.__class__ = _Module
+        if "__path__" in vars(value):
+            for name in [
+                name for name in list(sys.modules) if name.startswith(f"{full_name}.")
+            ]:
+                _adopt(name, sys.modules.get(name))
+        elif full_name in _FORMER_PACKAGES:
+            value.__path__ = []
+
+
+class _OldModuleFinder:
+    """The last finder that Python tries, so imports of current modules never reach it."""
+
+    def find_spec(self, name: str, path: Any = None, target: Any = None) -> ModuleSpec | None:
+        if not name.startswith("splitbrain.") or name.startswith("splitbrain._"):
+            return None
+        spec: ModuleSpec | None = import_module("splitbrain._compat").find_spec(name)
+        return spec
+
+
+_adopt(__name__, sys.modules[__name__])
+sys.meta_path.append(_OldModuleFinder())

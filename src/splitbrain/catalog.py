@@ -254,7 +254,7 @@ def _tables(name: str, *packages: str) -> Iterator[Mapping[str, Any]]:
         parent = importlib.import_module(f"splitbrain.{package}")
         for info in pkgutil.iter_modules(parent.__path__):
             module = importlib.import_module(f"{parent.__name__}.{info.name}")
-            yield getattr(module, name, {})
+            yield vars(module).get(name, {})
 
 
 def _merged_table(name: str, *packages: str) -> Mapping[str, Factory]:

@@ -21,7 +21,8 @@ import msgspec
 from splitbrain import catalog as catalogs
 from splitbrain.catalog import Catalog
 from splitbrain.checkers.verdict import VALID
-from splitbrain.commands.check import CheckOptions, check_path
+from splitbrain.commands.check import check_path
+from splitbrain.commands.check_options import CheckOptions
 from splitbrain.commands.judge import EXIT_CODES
 from splitbrain.errors import HostError
 from splitbrain.printing import checked_row, error_row, explain

@@ -10,7 +10,8 @@ import click
 import msgspec
 
 if TYPE_CHECKING:
-    from splitbrain.commands.image import Built, Step
+    from splitbrain.commands.image import Built
+    from splitbrain.substrates.docker.image.base import Step
 
 
 @click.group()

@@ -34,28 +34,6 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Any, Final
 
-__all__ = [
-    "UNTOLD",
-    "CannotError",
-    "Definite",
-    "HarnessError",
-    "HostError",
-    "MalformedFile",
-    "NewerStore",
-    "NodeFailed",
-    "NodeHalted",
-    "NotInstalled",
-    "PluginError",
-    "RequestError",
-    "SplitbrainError",
-    "Undecodable",
-    "Undetermined",
-    "UnknownName",
-    "Unsupported",
-    "mistake_in",
-    "whose",
-]
-
 _PACKAGE_DIRECTORY = str(Path(__file__).parent)
 _STANDARD_LIBRARY = str(Path(os.__file__).parent) + os.sep
 _INSTALLED_PACKAGE = re.compile(r"[/\\](?:site|dist)-packages[/\\]")

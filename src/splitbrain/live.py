@@ -85,7 +85,3 @@ class LiveLine:
             self._stream.flush()
         except (OSError, ValueError):
             self._is_terminal, self._last_logged_s = False, float("inf")
-
-
-# Names of the first release.
-line = progress_text

@@ -66,8 +66,3 @@ def definition_line(path: Path, name: str) -> int | None:
         if line.startswith(name):
             return line_number
     return None
-
-
-# Names of the first release.
-line_in = error_line
-line_of = definition_line

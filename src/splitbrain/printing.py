@@ -399,8 +399,3 @@ def combined_row(rows: list[dict[str, Any]]) -> dict[str, Any]:
     if "error" in verdicts and verdict != "invalid":
         verdict = "error"
     return {"verdict": verdict, "results": rows}
-
-
-# Names of the first release.
-many = combined_row
-tell = print_finished

@@ -32,7 +32,6 @@ import pytest
 if TYPE_CHECKING:
     from splitbrain.commands.trial import TrialResult
 
-__all__ = ["Runner"]
 
 _SEED_COUNT: Final = 1_000_000
 _BASE_SEED: Final = "splitbrain_base_seed"

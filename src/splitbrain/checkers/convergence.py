@@ -40,8 +40,8 @@ from splitbrain.checkers.result_text import (
     seconds,
     show,
     unknown,
-    when,
 )
+from splitbrain.checkers.time_text import when
 from splitbrain.checkers.verdict import Anomaly, Result
 from splitbrain.history.history import History, freeze
 from splitbrain.history.op import Op

@@ -22,7 +22,8 @@ from typing import Any, Final
 
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.convergence import FinalReads, healed_ns
-from splitbrain.checkers.result_text import anomaly, result, unknown, unknown_function, when
+from splitbrain.checkers.result_text import anomaly, result, unknown, unknown_function
+from splitbrain.checkers.time_text import when
 from splitbrain.checkers.verdict import Anomaly, Result
 from splitbrain.errors import BadOperation
 from splitbrain.history.history import History

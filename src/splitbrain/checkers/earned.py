@@ -40,8 +40,7 @@ from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.node_crash import fatal_line
 from splitbrain.checkers.pauses import Pause, disproved_pauses
 from splitbrain.checkers.phases import phase_marks
-from splitbrain.checkers.result_text import when
-from splitbrain.checkers.time_text import shorten_times
+from splitbrain.checkers.time_text import shorten_times, when
 from splitbrain.checkers.unhandled import MISTAKE
 from splitbrain.checkers.verdict import UNKNOWN, VALID, Result
 from splitbrain.history.history import History

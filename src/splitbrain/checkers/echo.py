@@ -6,7 +6,8 @@ from collections.abc import Mapping
 from typing import Any
 
 from splitbrain.checkers.budget import Budget
-from splitbrain.checkers.result_text import acknowledged, anomaly, result, show, when
+from splitbrain.checkers.result_text import acknowledged, anomaly, result, show
+from splitbrain.checkers.time_text import when
 from splitbrain.checkers.verdict import Result
 from splitbrain.history.history import History, freeze
 

@@ -32,7 +32,8 @@ from typing import Any, Final
 import msgspec
 
 from splitbrain.checkers.budget import Budget
-from splitbrain.checkers.result_text import anomaly, exact, quantiles, result, unknown, when
+from splitbrain.checkers.result_text import anomaly, quantiles, result, unknown
+from splitbrain.checkers.time_text import exact, when
 from splitbrain.checkers.verdict import Anomaly, Result, sort_anomalies
 from splitbrain.history.history import History
 from splitbrain.history.op import Op

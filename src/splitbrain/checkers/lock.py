@@ -12,7 +12,8 @@ from collections.abc import Mapping
 from typing import Any
 
 from splitbrain.checkers.budget import Budget
-from splitbrain.checkers.result_text import acknowledged, anomaly, result, when
+from splitbrain.checkers.result_text import acknowledged, anomaly, result
+from splitbrain.checkers.time_text import when
 from splitbrain.checkers.verdict import Result
 from splitbrain.history.history import History
 from splitbrain.history.op import Op

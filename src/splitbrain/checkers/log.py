@@ -26,7 +26,8 @@ from typing import Any, NamedTuple
 import msgspec
 
 from splitbrain.checkers.budget import Budget
-from splitbrain.checkers.result_text import anomaly, key_prefix, result, show, unknown, when
+from splitbrain.checkers.result_text import anomaly, key_prefix, result, show, unknown
+from splitbrain.checkers.time_text import when
 from splitbrain.checkers.verdict import Anomaly, Result
 from splitbrain.history.history import History, freeze
 from splitbrain.history.op import Op

@@ -17,7 +17,8 @@ from itertools import pairwise
 from typing import Any
 
 from splitbrain.checkers.budget import Budget
-from splitbrain.checkers.result_text import acknowledged, anomaly, result, show, when
+from splitbrain.checkers.result_text import acknowledged, anomaly, result, show
+from splitbrain.checkers.time_text import when
 from splitbrain.checkers.verdict import Anomaly, Result
 from splitbrain.history.history import History, freeze
 from splitbrain.history.op import Op

@@ -16,7 +16,8 @@ from itertools import pairwise
 from typing import Any
 
 from splitbrain.checkers.budget import Budget
-from splitbrain.checkers.result_text import acknowledged, anomaly, result, when
+from splitbrain.checkers.result_text import acknowledged, anomaly, result
+from splitbrain.checkers.time_text import when
 from splitbrain.checkers.verdict import Anomaly, Result
 from splitbrain.history.history import History
 from splitbrain.history.op import Op

@@ -22,7 +22,8 @@ from typing import Any, Final, NamedTuple
 
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.queue_order import NEVER, Passage, Span, Traffic
-from splitbrain.checkers.result_text import anomaly, result, show, when
+from splitbrain.checkers.result_text import anomaly, result, show
+from splitbrain.checkers.time_text import when
 from splitbrain.checkers.verdict import Anomaly, Result
 from splitbrain.errors import UnknownName
 from splitbrain.history.history import History

@@ -29,9 +29,10 @@ from typing import Any, Final
 
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.convergence import FinalReads, healed_ns
-from splitbrain.checkers.result_text import LISTED_MAX, anomaly, result, show, unknown, when
+from splitbrain.checkers.result_text import LISTED_MAX, anomaly, result, show, unknown
 from splitbrain.checkers.set_elements import NEVER, Read, SetObservations
 from splitbrain.checkers.set_full import SetFullChecker
+from splitbrain.checkers.time_text import when
 from splitbrain.checkers.verdict import Anomaly, Result
 from splitbrain.history.history import History, freeze
 from splitbrain.history.op import Op

@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
-from splitbrain.checkers.time_text import exact as exact
-from splitbrain.checkers.time_text import when as when
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Anomaly, Result
 from splitbrain.errors import BadOperation
 from splitbrain.history.history import Frozen, History

@@ -47,9 +47,9 @@ from splitbrain.checkers.result_text import (
     seconds,
     show,
     total_stats,
-    when,
 )
 from splitbrain.checkers.set_elements import NEVER, Extra, Ints, Read, SetObservations, ints
+from splitbrain.checkers.time_text import when
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Anomaly, Result
 from splitbrain.history.history import History
 from splitbrain.history.op import Op

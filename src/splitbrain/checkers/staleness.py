@@ -37,15 +37,14 @@ import msgspec
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.result_text import (
     anomaly,
-    exact,
     key_prefix,
     quantiles,
     result,
     seconds,
     show,
     unknown,
-    when,
 )
+from splitbrain.checkers.time_text import exact, when
 from splitbrain.checkers.verdict import Anomaly, Result
 from splitbrain.errors import RequestError
 from splitbrain.history.history import History, freeze

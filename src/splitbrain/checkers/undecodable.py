@@ -13,7 +13,8 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from splitbrain.checkers.budget import Budget
-from splitbrain.checkers.result_text import anomaly, result, show, when
+from splitbrain.checkers.result_text import anomaly, result, show
+from splitbrain.checkers.time_text import when
 from splitbrain.checkers.verdict import Anomaly, Result
 from splitbrain.history.history import History
 from splitbrain.history.op import Op

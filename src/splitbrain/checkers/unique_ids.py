@@ -19,7 +19,8 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 from splitbrain.checkers.budget import Budget
-from splitbrain.checkers.result_text import result, show, unknown_function, when
+from splitbrain.checkers.result_text import result, show, unknown_function
+from splitbrain.checkers.time_text import when
 from splitbrain.checkers.verdict import Anomaly, Result
 from splitbrain.history.history import History, freeze
 from splitbrain.history.op import Op

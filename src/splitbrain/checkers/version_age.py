@@ -30,7 +30,8 @@ import msgspec
 
 from splitbrain.checkers.bands import fault_bands, inside, merge
 from splitbrain.checkers.budget import Budget
-from splitbrain.checkers.result_text import anomaly, exact, quantiles, result, seconds, when
+from splitbrain.checkers.result_text import anomaly, quantiles, result, seconds
+from splitbrain.checkers.time_text import exact, when
 from splitbrain.checkers.verdict import Anomaly, Result
 from splitbrain.history.history import History
 from splitbrain.history.op import Op

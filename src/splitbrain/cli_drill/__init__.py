@@ -19,7 +19,6 @@ from splitbrain.printing import JSON, STORE, error_row, leave
 if TYPE_CHECKING:
     from splitbrain.results.prune import Retention
 
-__all__ = ["drill", "prune"]
 
 FILE = click.Path(path_type=Path, dir_okay=False)
 JOBS = click.option(

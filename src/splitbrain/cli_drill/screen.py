@@ -112,7 +112,3 @@ class Screen:
         self._print(summary(outcome))
         for line in outcome.pruned.left if outcome.pruned is not None else ():
             click.echo(f"note: {line}", err=True)
-
-
-# Names of the first release.
-tell_plan = print_plan

@@ -182,9 +182,3 @@ def drill_row(outcome: DrillResult) -> dict[str, Any]:
         "scenarios": scenarios,
         "ci": msgspec.to_builtins(record.ci),
     }
-
-
-# Names of the first release.
-plan_words = plan_text
-pruned_words = pruned_text
-seed_words = seeds_text

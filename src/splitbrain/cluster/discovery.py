@@ -249,8 +249,3 @@ def _is_encoded(key: bytes) -> bool:
     except ValueError:
         return False
     return True
-
-
-# Names of the first release.
-Found = DiscoveredCluster
-FoundCaller = ClusterCaller

@@ -18,8 +18,8 @@ from splitbrain.checkers.isolation.appends import NoTransactions
 from splitbrain.checkers.isolation.levels import level_of, strongest, weaker
 from splitbrain.checkers.linearizable.checker import LinearizableChecker
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Result
-from splitbrain.commands.check_options import CheckOptions as CheckOptions
 from splitbrain.commands.check_options import (
+    CheckOptions,
     changes_claim,
     checks_linearizability,
     flag,

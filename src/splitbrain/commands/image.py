@@ -10,8 +10,6 @@ import msgspec
 
 from splitbrain.substrates.docker.image import ImageInfo, Step, Told, build, connect
 
-__all__ = ["Built", "Step", "build_image"]
-
 
 class Built(msgspec.Struct, frozen=True):
     """The result of a build.

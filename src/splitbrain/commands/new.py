@@ -12,8 +12,6 @@ from jinja2 import Environment, PackageLoader, StrictUndefined
 from splitbrain.catalog import Catalog
 from splitbrain.errors import HostError, RequestError
 
-__all__ = ["Written", "write_system"]
-
 _STAND_IN_ADDRESS = "127.0.0.1:8000"
 
 

@@ -7,17 +7,6 @@ from enum import StrEnum
 
 import msgspec
 
-__all__ = [
-    "BETWEEN_NODES",
-    "DISK_FAULTS",
-    "Cut",
-    "Fault",
-    "Limit",
-    "Proof",
-    "Shape",
-    "combined",
-]
-
 Cut = tuple[tuple[str, str], ...]
 """Directed pairs (from, to) of node names: no payload passes from the first to the second."""
 

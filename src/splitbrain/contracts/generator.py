@@ -16,8 +16,6 @@ import msgspec
 from splitbrain.env.random import Stream
 from splitbrain.history.op import Op
 
-__all__ = ["PENDING", "Context", "Emit", "Generator", "Pending"]
-
 
 class Pending(Enum):
     """The type of PENDING."""

@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Protocol
 
-__all__ = ["Journal", "NullJournal"]
-
 
 class Journal(Protocol):
     """An append-only, fsynced list of intents and their outcomes.

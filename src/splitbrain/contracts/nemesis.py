@@ -11,8 +11,6 @@ from splitbrain.contracts.fault import Fault
 from splitbrain.contracts.generator import Generator
 from splitbrain.history.op import Op
 
-__all__ = ["FaultPackage", "Nemesis"]
-
 
 class Nemesis(Protocol):
     """Carries out nemesis operations.

@@ -15,8 +15,6 @@ import msgspec
 
 from splitbrain.errors import RequestError, UnknownName
 
-__all__ = ["FIRST", "MOST", "Option", "values_of", "words_of"]
-
 MOST = 1_000_000.0
 """The upper bound of all numeric options."""
 

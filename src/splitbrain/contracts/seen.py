@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import msgspec
 
-__all__ = ["ExecResult", "LinkCount", "LostData", "NodeCrash", "NodeState", "Observation"]
-
 
 class NodeState(msgspec.Struct, frozen=True, kw_only=True):
     """The state of a node, as far as the substrate knows it.

@@ -14,8 +14,6 @@ import msgspec
 
 from splitbrain.errors import RequestError
 
-__all__ = ["FORMAT", "LeftOut", "Scalar", "ScheduledFault", "ScriptedOperation", "TestSpec"]
-
 FORMAT = 1
 """Version of a run directory's layout; a reader refuses a higher one (NewerStore)."""
 

@@ -17,15 +17,6 @@ from splitbrain.env import Pacer
 from splitbrain.env.places import Place
 from splitbrain.env.random import Random
 
-__all__ = [
-    "Bug",
-    "RunningSystem",
-    "System",
-    "explanation_of",
-    "fault_model_of",
-    "with_defaults",
-]
-
 
 class Bug(msgspec.Struct, frozen=True, kw_only=True):
     """A seeded bug: what is wrong, what reveals it, and how it shows.

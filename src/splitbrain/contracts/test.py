@@ -17,8 +17,6 @@ from splitbrain.contracts.workload import Workload
 from splitbrain.env.random import Random
 from splitbrain.history.op import Op
 
-__all__ = ["MakePackages", "Recorder", "Test", "World"]
-
 
 class World(msgspec.Struct, frozen=True, kw_only=True):
     """What a fault package acts on; it is made once the system runs.

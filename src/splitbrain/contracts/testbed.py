@@ -26,24 +26,6 @@ from splitbrain.env import Caller, Env, Shell
 from splitbrain.env.places import Visits
 from splitbrain.env.random import Random
 
-__all__ = [
-    "ClockFaults",
-    "ExecResult",
-    "Inhabited",
-    "LinkCount",
-    "Links",
-    "Net",
-    "Node",
-    "NodeCrash",
-    "NodeState",
-    "Observation",
-    "Program",
-    "RunInfo",
-    "Site",
-    "Substrate",
-    "Testbed",
-]
-
 T = TypeVar("T")
 EventSink = Callable[[Mapping[str, Any]], None]
 UNCAUGHT = "uncaught-exception"

@@ -17,16 +17,6 @@ from splitbrain.contracts.option import Option
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.env.random import Random
 
-__all__ = [
-    "OPTIONS",
-    "SITE_DELAY_MS",
-    "TOPOLOGIES",
-    "distance_ms",
-    "jitter_ms",
-    "replicas_of",
-    "site_of",
-]
-
 TOPOLOGIES: Mapping[str, tuple[str, ...]] = {"3dc": ("dc1", "dc2", "dc3")}
 """The sites of each topology; nodes are assigned to them round-robin."""
 

@@ -14,24 +14,6 @@ from splitbrain.contracts.generator import Generator
 from splitbrain.errors import Undetermined
 from splitbrain.history.op import Op
 
-__all__ = [
-    "METHODS",
-    "Body",
-    "Client",
-    "Kv",
-    "Locks",
-    "OpenKv",
-    "OpenLocks",
-    "OpenQueues",
-    "OpenTransactions",
-    "Queues",
-    "Taken",
-    "Transactions",
-    "Txn",
-    "TxnOptions",
-    "Workload",
-]
-
 T = TypeVar("T")
 
 METHODS: Final[Mapping[str, tuple[str, ...]]] = {

@@ -31,8 +31,6 @@ from splitbrain.data_access.mql.values import (
 from splitbrain.data_access.refusals import SqlError
 from splitbrain.data_access.tables import Name, Row, Span, Table, Tables
 
-__all__ = ["COMMANDS", "Reply"]
-
 Reply: TypeAlias = dict[str, Any]
 
 _SCAN_BATCH: Final = 1000

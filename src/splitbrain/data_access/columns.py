@@ -24,16 +24,6 @@ from splitbrain.data_access.sql.values import (
 )
 from splitbrain.data_access.tables import Column
 
-__all__ = [
-    "BLOB_BYTES",
-    "base_type",
-    "capacity",
-    "columns_of",
-    "indexed",
-    "is_plain_key",
-    "stored",
-]
-
 BLOB_BYTES: Final = {"tiny": 2**8 - 1, "": 2**16 - 1, "medium": 2**24 - 1, "long": 2**32 - 1}
 """The capacity of TEXT and BLOB types, by the prefix of their names."""
 _FLOAT_MAX: Final = 3.4028234663852886e38

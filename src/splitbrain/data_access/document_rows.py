@@ -32,8 +32,6 @@ from splitbrain.data_access.mql.values import (
 )
 from splitbrain.data_access.tables import Column, Row, Table
 
-__all__ = ["document_of", "key_of", "keys_of", "row_of"]
-
 _TYPES: Final[Mapping[str, tuple[str, ...]]] = {
     "integer": ("int", "long"),
     "double": ("int", "long", "double"),

@@ -8,9 +8,6 @@ from typing import Any
 import bson
 
 from splitbrain.data_access.mql.errors import (
-    BAD_VALUE,
-    INVALID_DOCUMENT,
-    MongoError,
     Unsupported,
 )
 from splitbrain.data_access.mql.paths import compile_sort
@@ -19,18 +16,6 @@ from splitbrain.data_access.mql.projections import compile_projection
 from splitbrain.data_access.mql.queries import compile_query, conjuncts
 from splitbrain.data_access.mql.updates import Update
 from splitbrain.data_access.mql.values import Document
-
-__all__ = [
-    "BAD_VALUE",
-    "INVALID_DOCUMENT",
-    "Document",
-    "MongoError",
-    "aggregated",
-    "changed",
-    "chosen",
-    "equal_ids",
-    "ordered",
-]
 
 
 def chosen(

@@ -11,8 +11,6 @@ from typing import Any, Final
 import bson
 import msgspec
 
-__all__ = ["HEADER", "MESSAGE_MOST", "Request", "reply", "request", "size_of"]
-
 HEADER: Final = 16
 MESSAGE_MOST: Final = 48_000_000
 _REPLY, _QUERY, _MSG = 1, 2004, 2013

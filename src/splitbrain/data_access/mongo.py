@@ -45,8 +45,6 @@ from splitbrain.data_access.tables import Table, Tables
 from splitbrain.data_access.transactions import Transactions, purge
 from splitbrain.errors import Definite, Undetermined
 
-__all__ = ["MongoServer"]
-
 _MECHANISM: Final = "SCRAM-SHA-256"
 
 _HOST_UNREACHABLE, _UNAUTHORIZED, _AUTHENTICATION_FAILED = 6, 13, 18

@@ -41,8 +41,6 @@ from splitbrain.data_access.sql.values import ANY
 from splitbrain.data_access.sql.variables import VERSION
 from splitbrain.errors import Definite, Undetermined
 
-__all__ = ["MySqlConnection"]
-
 _LOGIN_TIMEOUT_S: Final = 10.0
 _LOGIN_BYTES_MAX: Final = 2**16
 _PACKET_BYTES_MAX: Final = 2**24 - 1

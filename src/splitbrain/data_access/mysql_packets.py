@@ -32,28 +32,6 @@ from splitbrain.data_access.sql.values import (
     rounded,
 )
 
-__all__ = [
-    "PLUGIN",
-    "Login",
-    "Prepared",
-    "Reader",
-    "binary_row",
-    "column",
-    "end",
-    "error",
-    "field_type_of",
-    "greeting",
-    "ok",
-    "packed",
-    "parameter",
-    "prepared",
-    "proves",
-    "resolved",
-    "row",
-    "sized",
-    "switch",
-]
-
 PLUGIN: Final = "caching_sha2_password"
 CAPABILITIES: Final = (
     CLIENT.LONG_PASSWORD

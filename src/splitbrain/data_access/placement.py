@@ -17,8 +17,6 @@ from splitbrain.data_access.tables import Span, Table, Tables
 from splitbrain.data_access.transactions import Transactions
 from splitbrain.errors import Definite, Undetermined
 
-__all__ = ["Labels", "Rules", "keep_placed", "rules_of"]
-
 Labels: TypeAlias = Collection[tuple[str, str]]
 """Names and values of labels."""
 Rules: TypeAlias = list[tuple[str, str, str, str]]

@@ -10,18 +10,6 @@ from pymysql.constants import ER
 
 from splitbrain.errors import Definite
 
-__all__ = [
-    "CONFLICTS",
-    "MALFORMED",
-    "NO_PRIMARY_KEY",
-    "READ_ONLY_TRANSACTION",
-    "SUPPORTED",
-    "TRANSACTION_IN_PROGRESS",
-    "SqlError",
-    "of_refusal",
-    "unsupported",
-]
-
 SUPPORTED: Final = "docs/mysql-front-end.md lists the supported SQL"
 NO_PRIMARY_KEY: Final = 3750
 READ_ONLY_TRANSACTION: Final = 1792

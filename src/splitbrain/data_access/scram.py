@@ -10,8 +10,6 @@ from typing import Final
 
 from pymongo.saslprep import saslprep
 
-__all__ = ["Login", "Password"]
-
 _ITERATIONS: Final = 15_000
 
 

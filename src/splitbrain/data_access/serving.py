@@ -20,7 +20,6 @@ from splitbrain.errors import NotInstalled, RequestError
 if TYPE_CHECKING:
     from splitbrain.data_access.placement import Labels, Rules
 
-__all__ = ["PASSWORD", "ServerOptions", "serving"]
 
 PASSWORD: Final = "SPLITBRAIN_PASSWORD"  # noqa: S105 - the name of a variable
 """The environment variable with the password of all users."""

@@ -16,8 +16,6 @@ from typing import Final, TypeAlias
 
 from splitbrain.errors import HostError
 
-__all__ = ["Converse", "exactly", "listening", "streams"]
-
 Converse: TypeAlias = Callable[[socket.socket], Awaitable[None]]
 """Serves one client until it disconnects, and closes the socket."""
 

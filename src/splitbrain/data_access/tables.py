@@ -38,8 +38,6 @@ import msgspec
 
 from splitbrain.cluster.client.txn import Transaction
 
-__all__ = ["Column", "Name", "Row", "Span", "Table", "Tables", "part_of"]
-
 Row: TypeAlias = Mapping[str, Any]
 Name: TypeAlias = tuple[str, str]
 """The name of a table: its database, and its own name."""

@@ -19,8 +19,6 @@ from splitbrain.cluster.client.txn import Transaction
 from splitbrain.data_access.tables import Table, Tables
 from splitbrain.errors import Definite
 
-__all__ = ["READ_COMMITTED", "SERIALIZABLE", "SNAPSHOT", "Transactions", "purge"]
-
 T = TypeVar("T")
 Statement = Callable[[Tables], Awaitable[T]]
 

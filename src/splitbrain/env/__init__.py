@@ -21,20 +21,6 @@ from typing import Any, Protocol
 
 from splitbrain.env.random import Random, Stream
 
-__all__ = [
-    "Caller",
-    "Clock",
-    "Disk",
-    "DiskDone",
-    "Env",
-    "Pacer",
-    "Random",
-    "Shell",
-    "Stream",
-    "Timer",
-    "Transport",
-]
-
 DiskDone = Callable[[Exception | None], None]
 """Called once, later, with None on success or the error that the disk reported."""
 

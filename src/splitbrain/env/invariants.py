@@ -19,9 +19,6 @@ from typing import Any, TypeAlias
 
 from splitbrain.env.places import Violation, Visits, watched
 
-__all__ = ["Agreement", "Condition", "Frontier", "Privilege", "Succession"]
-
-
 Mark: TypeAlias = tuple[Any, str]
 """A value, and the node that reached it."""
 

@@ -21,8 +21,6 @@ from collections.abc import Callable, Collection, Hashable, Mapping, Sequence
 from types import ModuleType
 from typing import Any, NamedTuple, TypeVar
 
-__all__ = ["Place", "Violation", "Visits", "gathered", "unreached", "watch", "watched"]
-
 T = TypeVar("T")
 
 

@@ -6,7 +6,8 @@ import asyncio
 from collections.abc import Awaitable, Mapping, Sequence
 from typing import Any
 
-from splitbrain.contracts.testbed import Node, NodeCrash, Testbed
+from splitbrain.contracts.seen import NodeCrash
+from splitbrain.contracts.testbed import Node, Testbed
 from splitbrain.errors import NodeFailed
 from splitbrain.history.op import Op
 
@@ -112,7 +113,3 @@ async def _revive(node: Node) -> None:
 async def _with_timeout(step: Awaitable[None]) -> None:
     async with asyncio.timeout(_STEP_TIMEOUT_S):
         await step
-
-
-# Names of the first release.
-make_whole = heal_and_restart

@@ -176,9 +176,3 @@ def scheduled_faults(schedule: Sequence[ScheduledFault], shift_ns: int = 0) -> G
             for fault in ordered
         ]
     )
-
-
-# Names of the first release.
-directed = scheduled_faults
-paced = limit_rate
-unpaced = without_rate

@@ -329,9 +329,3 @@ def short_repr(value: Any, limit: int = 300) -> str:
     else:
         text = " ".join(repr(value).split())
     return text if len(text) <= limit else text[: limit - 1] + "…"
-
-
-# Names of the first release.
-awaited = check_awaitable
-short = short_repr
-told = generator_error

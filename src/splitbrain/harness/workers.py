@@ -253,7 +253,3 @@ class ClientWorker(Worker):
 
     async def _after_info(self) -> None:
         await self.close()
-
-
-# Names of the first release.
-Finished = OnFinished

@@ -23,8 +23,6 @@ import msgspec
 from splitbrain.history.history import History
 from splitbrain.history.op import NEMESIS, Op
 
-__all__ = ["Contradiction", "find_contradictions", "with_refused_cas", "with_replaced"]
-
 _MICRO_WRITES: Final = frozenset({"append", "w"})
 _TYPE_NAMES: Final = {int: "a number", str: "text"}
 

@@ -27,16 +27,15 @@ from typing import Any, Final, TextIO
 from splitbrain.errors import HostError, MalformedFile
 from splitbrain.history.bare_transactions import NO_PROCESS, with_invocations, with_processes
 from splitbrain.history.edn_data import EdnError, Reader, Token, plain
-from splitbrain.history.edn_data import Keyword as Keyword
 from splitbrain.history.edn_ops import (
     LINE,
+    line_of_op,
     op_of_value,
     original_index,
     quick_op,
     quick_original_index,
     reindexed,
 )
-from splitbrain.history.edn_ops import line_of_op as line_of_op
 from splitbrain.history.event_order import FileEvents, ProcessNames, in_file_order
 from splitbrain.history.history import History, Mispaired
 from splitbrain.history.independent import split_tuples

@@ -18,8 +18,6 @@ import msgspec
 
 from splitbrain.history.op import Op
 
-__all__ = ["find_time_field", "set_times"]
-
 _TIME_FIELD: Final = re.compile(
     r"@?(?:time|timestamp|ts|date|datetime)(?:[_-]?(ns|nanos|us|micros|ms|millis|s|secs?|seconds))?"
     r"|t[_-](ns|us|ms|s)",

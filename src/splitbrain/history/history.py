@@ -40,7 +40,6 @@ if TYPE_CHECKING:  # only columns need numpy, and it takes long to load
 
     Ints = npt.NDArray[np.int64]
 
-__all__ = ["TYPE_CODES", "Columns", "Frozen", "History", "Mispaired", "freeze", "renumbered"]
 
 TYPE_CODES: Mapping[str, int] = {"invoke": 0, "ok": 1, "fail": 2, "info": 3}
 """The values of ``Columns.type``."""

@@ -14,8 +14,6 @@ from typing import Any, Literal
 
 import msgspec
 
-__all__ = ["NEMESIS", "Op", "OpType"]
-
 OpType = Literal["invoke", "ok", "fail", "info"]
 
 NEMESIS = -1

@@ -9,11 +9,8 @@ from splitbrain.errors import MalformedFile
 from splitbrain.history.event_order import FileEvents, in_file_order
 from splitbrain.history.formats import gather_kv_text
 from splitbrain.history.history import History
-from splitbrain.history.jepsen_text import ETCD_LINE, gather_etcd_log
+from splitbrain.history.jepsen_text import gather_etcd_log
 from splitbrain.history.op import Op
-from splitbrain.history.text import read_text
-
-__all__ = ["ETCD_LINE", "history_of_lines", "read_etcd_log", "read_kv_text", "read_text"]
 
 
 def read_etcd_log(path: str | os.PathLike[str]) -> History:

@@ -14,8 +14,6 @@ if TYPE_CHECKING:
     from splitbrain.contracts.option import Option
     from splitbrain.nemesis.bundled import Description
 
-__all__ = ["described", "options", "schedulable"]
-
 
 def described() -> Mapping[str, Description]:
     """The faults that ``--nemesis`` names, in the order in which they are listed."""

@@ -24,24 +24,6 @@ from splitbrain.errors import HarnessError
 from splitbrain.history.op import Op
 from splitbrain.nemesis.ledger import HOLDS, Harm, Ledger
 
-__all__ = [
-    "LEAST_NODES",
-    "ROLES",
-    "UNDIALLED",
-    "Act",
-    "Draft",
-    "Family",
-    "MakeFamily",
-    "Outcome",
-    "completion",
-    "down",
-    "gather_in_order",
-    "mask",
-    "resolve_targets",
-    "undialled",
-    "unpack",
-]
-
 ROLES = (
     "leader",
     "follower",

@@ -211,5 +211,5 @@ def bundled_options() -> Mapping[str, Option]:
     return {
         name: option
         for module in _modules()
-        for name, option in getattr(module, "OPTIONS", {}).items()
+        for name, option in vars(module).get("OPTIONS", {}).items()
     }

@@ -440,9 +440,3 @@ def rotation(
         return NoOperations()
     plan = Plan(families, interval_ns, random, overrides)
     return Rotation(plan=plan, due_ns=plan.first_ns(now_ns))
-
-
-# Names of the first release.
-Nothing = NoOperations
-Upcoming = PlannedFault
-Wishes = Overrides

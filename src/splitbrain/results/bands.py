@@ -277,7 +277,3 @@ def first_success_ns(history: Iterable[Op], moments_ns: Sequence[int]) -> list[i
             while open_moments and moments_ns[open_moments[0]] <= invoked_ns:
                 success_ns[open_moments.pop(0)] = op.time_ns
     return success_ns
-
-
-# Names of the first release.
-short = target_label

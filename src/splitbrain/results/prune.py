@@ -295,7 +295,3 @@ def _remove(path: Path) -> str | None:
     except OSError as error:
         return str(error.strerror)
     return None
-
-
-# Names of the first release.
-Keep = Retention

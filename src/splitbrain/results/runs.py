@@ -372,7 +372,3 @@ def _read_result(path: Path, notes: list[str]) -> RunResult | None:
     except msgspec.MsgspecError as error:
         notes.append(f"{path} cannot be read and is passed over: {error}")
         return None
-
-
-# Names of the first release.
-Run = StoredRun

@@ -43,11 +43,11 @@ LOSSY_DISK = (
 
 NODE = (
     "__init__.py",
+    "_compat/__init__.py",
+    "_compat/*.txt",
     "cluster/**/*.py",
     "env/**/*.py",
     "errors.py",
-    "moved_modules.py",
-    "moved_names.py",
     "nesting.py",
     "substrates/__init__.py",
     *AGENT,

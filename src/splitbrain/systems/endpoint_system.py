@@ -31,8 +31,6 @@ from splitbrain.systems.existing_system import ExistingSystem, refuse_faults
 from splitbrain.systems.optimistic import WholeTransactions
 from splitbrain.systems.program import Prefixed, ProgramSystem, server_versions_at, session_of
 
-__all__ = ["EndpointSystem", "TrackedSystem", "Visited", "addresses_of"]
-
 _WRITE_METHODS: Final = frozenset({"put", "cas"})
 
 

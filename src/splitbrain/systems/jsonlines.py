@@ -19,18 +19,6 @@ import msgspec
 from splitbrain.errors import UNTOLD, Definite, HarnessError, ReplyTooDeep, Undetermined
 from splitbrain.nesting import NestedTooDeeply, decode_json
 
-__all__ = [
-    "Ask",
-    "KvByMessages",
-    "Message",
-    "NotAMessage",
-    "completed",
-    "confirmed",
-    "decode",
-    "encode",
-    "error_of",
-]
-
 _EXCERPT_MAX: Final = 200
 
 _NO_KEY: Final = 20

@@ -7,8 +7,6 @@ from typing import Any, NoReturn
 
 from splitbrain.errors import Definite, HarnessError
 
-__all__ = ["OptimisticTxn", "WholeTransactions", "WithoutTimestamps", "pairs_of"]
-
 
 class WithoutTimestamps:
     """The part of ``contracts.workload.Transactions`` that a database without timestamps refuses.

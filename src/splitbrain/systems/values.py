@@ -9,8 +9,6 @@ import msgspec
 from splitbrain.errors import Undecodable
 from splitbrain.nesting import decode_json
 
-__all__ = ["decoded", "encoded"]
-
 
 def encoded(value: Any) -> bytes:
     """Equal values give equal bytes, so that the database can compare them.

@@ -6,8 +6,6 @@ from typing import Any, Final
 
 from splitbrain.errors import Definite
 
-__all__ = ["OTHER_VERSION", "Versioned"]
-
 OTHER_VERSION: Final = "other-version"
 _TRIES: Final = 10
 

@@ -217,7 +217,3 @@ class _Client:
 
     async def close(self) -> None:
         await self.inner.close()
-
-
-# Names of the first release.
-Comparing = ComparableSession

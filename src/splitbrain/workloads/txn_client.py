@@ -393,8 +393,3 @@ async def _change(txn: Txn, kind: str, key: str, value: Any, *, locking: bool) -
             raise Definite("compare-failed", f"saw {current}", observed=current)
     else:
         raise HarnessError(f"a transaction has no micro-operation {kind!r}")
-
-
-# Names of the first release.
-lawful_losses = allows_lost_updates
-promised = refuse_lost_updates

@@ -12,7 +12,8 @@ from typing import Any, Final
 
 import msgspec
 
-from splitbrain.checkers.result_text import show, when
+from splitbrain.checkers.result_text import show
+from splitbrain.checkers.time_text import when
 from splitbrain.history.history import freeze
 from splitbrain.history.op import Op
 

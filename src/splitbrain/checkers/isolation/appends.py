@@ -29,16 +29,6 @@ from splitbrain.errors import RequestError
 from splitbrain.history.history import History
 from splitbrain.history.op import NEMESIS, Op
 
-__all__ = [
-    "Appends",
-    "Finding",
-    "Micro",
-    "NoTransactions",
-    "Transaction",
-    "gather_appends",
-    "shown",
-]
-
 Micro = Sequence[Any]
 """``["append", key, element]`` or ``["r", key, elements]``."""
 

@@ -18,8 +18,6 @@ from splitbrain.checkers.verdict import Result
 from splitbrain.errors import UnknownName
 from splitbrain.history.history import History
 
-__all__ = ["FILE_MODELS", "IsolationChecker", "ListAppendChecker", "RwRegisterChecker"]
-
 _UNKNOWN_OUTCOME: Final = (
     "a transaction with an unknown outcome may have committed, and its reads are unknown"
 )

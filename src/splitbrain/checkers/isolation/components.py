@@ -18,8 +18,6 @@ from typing import Final
 import numpy as np
 import numpy.typing as npt
 
-__all__ = ["Ints", "matches", "rows", "spread", "strong_components", "tuples"]
-
 Ints = npt.NDArray[np.int64]
 
 _ROUNDS_MAX: Final = 64

@@ -31,23 +31,6 @@ import numpy.typing as npt
 from splitbrain.checkers.isolation.components import Ints, rows, strong_components
 from splitbrain.checkers.isolation.graph import PROCESS, REALTIME, RW, WR, WW, Edges
 
-__all__ = [
-    "PREFIX",
-    "SNAPSHOT",
-    "Cycle",
-    "CycleGroup",
-    "Found",
-    "Graph",
-    "Mask",
-    "Step",
-    "find_cycles",
-    "graph_of",
-    "inside",
-    "renamed",
-    "shortest_cycles",
-    "steps_of",
-]
-
 SNAPSHOT: Final = 2
 PREFIX: Final = 4
 """As ``SNAPSHOT``, but a ww edge orders only the commits."""

@@ -11,8 +11,6 @@ import msgspec
 from splitbrain.checkers.isolation.levels import FORBIDS, LEVELS, strongest, weaker, weakest
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Anomaly, Result
 
-__all__ = ["Evidence", "merge_evidence", "result_of", "together"]
-
 
 class Evidence(msgspec.Struct, kw_only=True):
     """What a history shows, whichever level was asked for.

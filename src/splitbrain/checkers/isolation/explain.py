@@ -41,8 +41,6 @@ from splitbrain.checkers.verdict import Anomaly
 from splitbrain.history.history import History
 from splitbrain.history.op import Op
 
-__all__ = ["Explainer", "Gathered", "RegisterExplainer", "kind_of"]
-
 Gathered = Appends
 
 _TIME_SUFFIXES: Final = {PROCESS: "-process", REALTIME: "-realtime"}

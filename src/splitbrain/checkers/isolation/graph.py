@@ -25,23 +25,6 @@ import numpy.typing as npt
 from splitbrain.checkers.isolation.appends import Appends, Transaction
 from splitbrain.checkers.isolation.components import Ints, spread
 
-__all__ = [
-    "PROCESS",
-    "REALTIME",
-    "RW",
-    "WR",
-    "WW",
-    "Collected",
-    "Edges",
-    "GraphBuilder",
-    "Versions",
-    "add_times",
-    "invocations",
-    "make_edges",
-    "versions_of",
-    "with_edges",
-]
-
 WW: Final = 1
 WR: Final = 2
 RW: Final = 4

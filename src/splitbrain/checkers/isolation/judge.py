@@ -53,8 +53,6 @@ from splitbrain.checkers.isolation.views import judge_sessions, judge_views
 from splitbrain.checkers.verdict import Anomaly
 from splitbrain.history.history import History
 
-__all__ = ["Judge", "ListJudge", "RegisterJudge"]
-
 _SHOWN_MAX: Final = 5
 """Anomalies of each kind."""
 _TIME_SUFFIXES: Final = ("", "-process", "-realtime")

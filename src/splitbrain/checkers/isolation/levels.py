@@ -17,22 +17,6 @@ from typing import Final
 
 from splitbrain.errors import UnknownName
 
-__all__ = [
-    "CYCLES",
-    "DECIDED",
-    "FORBIDS",
-    "LEVELS",
-    "SESSIONS",
-    "STRONGEST",
-    "VIEWS",
-    "level_of",
-    "ruled_out",
-    "stronger",
-    "strongest",
-    "weaker",
-    "weakest",
-]
-
 STRONGEST: Final = "strong-serializable"
 
 _BELOW: Final[Mapping[str, tuple[str, ...]]] = {

@@ -30,8 +30,6 @@ from typing import Any, NamedTuple
 from splitbrain.checkers.isolation.appends import Appends, Finding
 from splitbrain.history.history import History
 
-__all__ = ["lost_appends"]
-
 
 class _Read(NamedTuple):
     """A read of a key: when its transaction began, which one that was, and how much it saw."""

@@ -22,19 +22,6 @@ import msgspec
 
 from splitbrain.checkers.isolation.appends import Micro, shown
 
-__all__ = [
-    "Box",
-    "Fork",
-    "Lane",
-    "Part",
-    "Picture",
-    "Step",
-    "Version",
-    "lane_of",
-    "micro_text",
-    "word",
-]
-
 _VERSIONS_MAX: Final = 12
 _WHOLE_ORDER_MAX: Final = 8
 _WORD_MAX: Final = 14

@@ -18,8 +18,6 @@ import numpy.typing as npt
 from splitbrain.checkers.isolation.components import Ints, rows
 from splitbrain.checkers.isolation.registers import Mask
 
-__all__ = ["Reach", "sorted_vertices"]
-
 _BITS_MAX: Final = 1 << 31
 """About how many bits are in memory at once."""
 _COLUMNS_MAX: Final = 1 << 13

@@ -36,8 +36,6 @@ from splitbrain.checkers.isolation.components import Ints
 from splitbrain.history.history import History
 from splitbrain.history.op import Op
 
-__all__ = ["INITIAL", "Mask", "OutOfBudget", "Registers", "gather_registers", "written"]
-
 Mask = npt.NDArray[np.bool_]
 
 INITIAL: Final = -1

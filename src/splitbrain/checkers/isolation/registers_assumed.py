@@ -20,8 +20,6 @@ from splitbrain.checkers.isolation.appends import Finding, shown
 from splitbrain.checkers.isolation.components import Ints, strong_components, tuples
 from splitbrain.checkers.isolation.registers import INITIAL, Registers, written
 
-__all__ = ["ASSUMPTIONS", "assuming"]
-
 ASSUMPTIONS: Final = {
     "process": "no client accesses an older version of a key than it had read or written before",
     "realtime": "no transaction accesses an older version of a key than one that was acknowledged "

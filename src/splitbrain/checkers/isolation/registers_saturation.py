@@ -30,8 +30,6 @@ from splitbrain.checkers.isolation.registers_schedule import Spans
 from splitbrain.checkers.isolation.registers_sessions import Sessions
 from splitbrain.checkers.isolation.registers_versions import PAIR_BYTES
 
-__all__ = ["Pairs", "saturate"]
-
 _BATCH: Final = 1 << 23
 """How many clock entries are compared at once."""
 _ADVANCED_EDGES_MAX: Final = 400

@@ -17,8 +17,6 @@ import numpy as np
 
 from splitbrain.checkers.isolation.components import Ints, rows
 
-__all__ = ["Spans", "schedule"]
-
 
 class Spans(msgspec.Struct, frozen=True, eq=False):
     """The vertices where each chain of versions begins and ends.

@@ -11,8 +11,6 @@ from splitbrain.checkers.isolation.components import Ints
 from splitbrain.checkers.isolation.graph import column
 from splitbrain.checkers.isolation.registers import Mask, Registers
 
-__all__ = ["Sessions", "clients", "sessions_of"]
-
 
 class Sessions(msgspec.Struct, frozen=True, eq=False):
     """Sequences of transactions.

@@ -27,7 +27,7 @@ import msgspec
 import numpy as np
 
 from splitbrain.checkers.budget import Budget
-from splitbrain.checkers.isolation.components import Ints, rows
+from splitbrain.checkers.isolation.components import Ints, rows, spread
 from splitbrain.checkers.isolation.cycles import SNAPSHOT, Graph, Step, graph_of, steps_of
 from splitbrain.checkers.isolation.graph import PROCESS, REALTIME, RW, Edges
 from splitbrain.checkers.isolation.reach import Reach
@@ -41,10 +41,7 @@ from splitbrain.checkers.isolation.registers_versions import (
     add_choices,
     choices_between,
     known_graph,
-    spread,
 )
-
-__all__ = ["Reason", "Step", "contradiction"]
 
 _ANY_CYCLE: Final = 3
 """Dependencies of serializability, as in ``cycles``."""

@@ -25,18 +25,6 @@ from splitbrain.checkers.isolation.graph import (
 )
 from splitbrain.checkers.isolation.registers import INITIAL, Mask, OutOfBudget, Registers
 
-__all__ = [
-    "PAIR_BYTES",
-    "Chains",
-    "Choices",
-    "add_chains",
-    "add_choices",
-    "choices_between",
-    "known",
-    "known_graph",
-    "spread",
-]
-
 _REAL_TIME: Final = 2
 """Real time, as in ``cycles``."""
 PAIR_BYTES: Final = 1_000

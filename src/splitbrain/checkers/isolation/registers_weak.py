@@ -29,8 +29,6 @@ from splitbrain.checkers.isolation.reach import Reach, sorted_vertices
 from splitbrain.checkers.isolation.registers import INITIAL, OutOfBudget, Registers
 from splitbrain.checkers.isolation.registers_sessions import clients, sessions_of
 
-__all__ = ["Orders", "atomic", "causal", "causal_by_reads", "led", "monotonic"]
-
 _BATCH: Final = 1 << 20
 _PAIR_BYTES: Final = 100
 """Memory for a pair of a read and a write of its key."""

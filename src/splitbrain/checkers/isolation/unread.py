@@ -19,8 +19,6 @@ from splitbrain.checkers.isolation.components import Ints, rows
 from splitbrain.checkers.isolation.cycles import SNAPSHOT, Mask, graph_of, inside
 from splitbrain.checkers.isolation.graph import WW, Edges, with_edges
 
-__all__ = ["Order", "search_order"]
-
 _ROUNDS_MAX: Final = 20
 _VISITS_MAX: Final = 5_000_000
 """About how many edges the search may visit."""

@@ -55,8 +55,6 @@ from splitbrain.checkers.isolation.graph import (
 from splitbrain.checkers.isolation.levels import SESSIONS, VIEWS
 from splitbrain.checkers.isolation.reach import Reach
 
-__all__ = ["Overlap", "Views", "judge_sessions", "judge_views"]
-
 _BYTES: Final = 1 << 26
 """Memory for the bit sets of reachable vertices."""
 _BATCH: Final = 1 << 13

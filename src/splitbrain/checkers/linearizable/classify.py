@@ -36,8 +36,7 @@ from typing import Any, Final, NamedTuple
 from splitbrain.checkers.linearizable.model import NIL, Model
 from splitbrain.checkers.linearizable.prepare import OPEN, Call, Calls
 from splitbrain.checkers.result_text import show
-from splitbrain.checkers.time_text import in_order
-from splitbrain.checkers.time_text import when as when  # programs ask for it here
+from splitbrain.checkers.time_text import in_order, when
 from splitbrain.history.history import History
 from splitbrain.history.op import Op
 

@@ -31,8 +31,6 @@ from splitbrain.checkers.verdict import UNKNOWN, VALID
 from splitbrain.history.history import History
 from splitbrain.history.op import NEMESIS
 
-__all__ = ["decide_instants"]
-
 
 def decide_instants(history: History, model: Model, budget: Budget) -> tuple[str, Any]:
     """Whether some order of events explains a history, and if not, the key that has none.

@@ -32,8 +32,6 @@ from splitbrain.checkers.result_text import show, unknown_function
 from splitbrain.history.history import Frozen, History, freeze
 from splitbrain.history.op import Op
 
-__all__ = ["ANY", "SequentialObject"]
-
 
 class _Any:
     """Any result will do."""

@@ -32,7 +32,8 @@ from collections import Counter
 from collections.abc import Sequence
 from typing import Any, Final
 
-from splitbrain.checkers.result_text import anomaly, show, when
+from splitbrain.checkers.result_text import anomaly, show
+from splitbrain.checkers.time_text import when
 from splitbrain.checkers.transactions.reads import BadRead, Reads
 from splitbrain.checkers.transactions.timelines import Timelines, Version
 from splitbrain.checkers.transactions.transactions import Transaction

@@ -6,11 +6,9 @@ from collections.abc import Iterable, Iterator
 
 import msgspec
 
-from splitbrain.checkers.transactions.invariants import NAMES, Replica
+from splitbrain.checkers.transactions.invariants import NAMES
 from splitbrain.checkers.transactions.invariants import Inspection as Seen
 from splitbrain.history.history import History
-
-__all__ = ["Breach", "Replica", "Seen", "invariants"]
 
 TIME_INVARIANTS = ("I6", "I7", "I8")
 

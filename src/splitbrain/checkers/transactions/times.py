@@ -4,15 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from splitbrain.checkers.transactions.invariants import Inspection as Seen
 from splitbrain.checkers.transactions.records import (
     TIME_INVARIANTS,
     InvariantResult,
-    Seen,
     invariant_results,
 )
 from splitbrain.history.history import History
-
-__all__ = ["invariants"]
 
 
 def invariants(seen: Seen, history: History) -> Iterator[InvariantResult]:

@@ -21,7 +21,6 @@ from splitbrain.errors import UnknownName
 if TYPE_CHECKING:  # a node without bugs loads none
     from splitbrain.cluster.bugs.base import SeededBug
 
-__all__ = ["all_bugs", "with_bugs"]
 
 C = TypeVar("C")
 

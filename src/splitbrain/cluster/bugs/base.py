@@ -120,8 +120,3 @@ class MvccBug(SeededBug, Mvcc):
     def _count(self, name: str, times: int = 1) -> None:
         if times:
             self._probes[name] = self._probes.get(name, 0) + times
-
-
-# Names of the first release.
-Counted = CountedBug
-Seeded = SeededBug

@@ -289,10 +289,3 @@ async def retry(
         if result.backoff:
             redirects = 0
             await budget.pause(result.backoff, code)
-
-
-# Names of the first release.
-KINDS = BACKOFF_KINDS
-Kind = BackoffKind
-OutOfPatience = RetriesExhausted
-Patience = RetryBudget

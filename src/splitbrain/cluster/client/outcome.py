@@ -161,7 +161,3 @@ def judge(request: Any, answer: object, *, trust_refusals: bool = True) -> Outco
         fate = Fate.RETRY
     leader = cause.leader if isinstance(cause, errors.NotLeader) else ""
     return Outcome(fate, code, leader, try_next_node, undetermined)
-
-
-# Names of the first release.
-End = Outcome

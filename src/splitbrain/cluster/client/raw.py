@@ -493,7 +493,3 @@ class Route:
 
     def _node_after(self, node: str) -> str:
         return self.nodes[(self.nodes.index(node) + 1) % len(self.nodes)]
-
-
-# Names of the first release.
-Options = RawOptions

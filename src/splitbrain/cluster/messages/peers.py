@@ -11,22 +11,6 @@ from splitbrain.cluster.messages.region_errors import RegionError
 from splitbrain.cluster.messages.txn import TxnRequest
 from splitbrain.cluster.raft.types import Message as RaftMessage
 
-__all__ = [
-    "DeadlockFound",
-    "Echo",
-    "EchoReply",
-    "MergeAsk",
-    "MergeLost",
-    "Probe",
-    "RaftBatch",
-    "RaftMessage",
-    "ReadAsk",
-    "ReadGrant",
-    "RegionMessage",
-    "WaitBegan",
-    "WaitOver",
-]
-
 # -- who waits for whose lock: any of it may be lost, and a wait ends by its own limit -------------
 
 

@@ -105,7 +105,3 @@ def safe_ts(
         if lock.kind is not LockKind.PESSIMISTIC
     ]
     return min([timestamp, *(start_ts - 1 for start_ts in start_timestamps)])
-
-
-# Names of the first release.
-Memory = ConcurrencyManager

@@ -113,9 +113,3 @@ def _is_late_rollback(write: Write, safe_point: int) -> bool:
     if column is not Column.WRITE or value is None or split_version(key)[1] > safe_point:
         return False
     return decode_record(value).kind is WriteKind.ROLLBACK
-
-
-# Names of the first release.
-above_safe_point = drop_late_rollbacks
-collected = collected_error
-refused_write = old_txn_reply

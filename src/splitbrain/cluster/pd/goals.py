@@ -224,10 +224,3 @@ class MergeInto(Goal, frozen=True):
 
     def step(self, info: RegionInfo) -> Step:
         return StepMerge(self.target)
-
-
-# Names of the first release.
-Cut = Split
-Lead = TransferLeader
-Leave = LeaveJoint
-Swap = EnterJoint

@@ -53,7 +53,3 @@ class IdAllocator:
         if start != self._end:
             self._next = start
         self._end = end
-
-
-# Names of the first release.
-Ids = IdAllocator

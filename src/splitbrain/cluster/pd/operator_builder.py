@@ -273,8 +273,3 @@ def is_healthy(view: ClusterView, info: RegionInfo) -> bool:
         and info.leader is not None
         and not view.operators.is_busy(info.region.id)
     )
-
-
-# Names of the first release.
-TakeIds = AllocateIds
-View = ClusterView

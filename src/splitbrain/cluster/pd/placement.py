@@ -20,8 +20,6 @@ import msgspec
 
 from splitbrain.cluster.messages.region import Region
 
-__all__ = ["Placement", "Rule"]
-
 
 class Rule(msgspec.Struct, frozen=True):
     """Replicas of the keys in [start, end) belong on stores with this label."""

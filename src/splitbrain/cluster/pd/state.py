@@ -317,8 +317,3 @@ class PdState:
     def digest(self) -> str:
         """A short hash of the state, by which members at the same log index are compared."""
         return hashlib.sha256(self.snapshot()).hexdigest()[:16]
-
-
-# Names of the first release.
-Changing = ChangeRequest
-FOUNDERS = FIRST_ALLOCATED_ID

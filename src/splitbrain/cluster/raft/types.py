@@ -333,7 +333,3 @@ class RestoredState(msgspec.Struct, frozen=True, kw_only=True):
     snapshot: Snapshot = Snapshot()
     entries: tuple[Entry, ...] = ()
     is_new_group: bool = False
-
-
-# Names of the first release.
-Restored = RestoredState

@@ -145,8 +145,3 @@ ERROR_FIELD = Field(_write, _read, ("error",))
 """``error`` of a reply."""
 LOOK_UP_ERROR_FIELD = Field(_write_look_up, _read_look_up, ("error",))
 """``error`` of a reply to GetRegion and similar look-ups."""
-
-
-# Names of the first release.
-FAILURE = ERROR_FIELD
-LOOK_UP_FAILURE = LOOK_UP_ERROR_FIELD

@@ -319,11 +319,3 @@ def refuse(wire_name: str, reason: str) -> Field:
 def omitted(*field_names: str) -> Field:
     """Fields that only minitikv's own nodes use, and that TiKV's protocol does not have."""
     return Field(_nothing, _nothing, field_names)
-
-
-# Names of the first release.
-NOBODY = NO_NAMES
-Refused = UnsupportedMessage
-Shape = Codec
-part = nested
-parts = repeated

@@ -104,8 +104,3 @@ class TikvService:
 
 async def _no_ttl(_: Any, __: Any) -> Any:
     return kvrpcpb.RawGetKeyTTLResponse(error=NO_TTL)
-
-
-# Names of the first release.
-Ask = CallNode
-Complain = Warn

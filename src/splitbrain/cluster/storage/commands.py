@@ -224,7 +224,3 @@ def raw_pairs(
     pairs = state.scan(RAW, low, high, reverse=reverse)
     for _, pair in zip(range(limit), pairs, strict=False):
         yield pair
-
-
-# Names of the first release.
-outside = key_outside

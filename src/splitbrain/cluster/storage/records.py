@@ -133,7 +133,3 @@ def scan(file: str, data: bytes) -> tuple[list[Record], int]:
 
 def _proves_durable(record: Record, offset: int) -> bool:
     return record.type == SYNCED and int.from_bytes(record.payload, "big") > offset
-
-
-# Names of the first release.
-mark = synced_payload

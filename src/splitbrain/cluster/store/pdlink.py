@@ -407,7 +407,3 @@ class PdLink:
 def _store_meta(config: StoreConfig, node: str) -> pd_types.StoreMeta:
     labels = config.labels.get(node, ())
     return pd_types.StoreMeta(config.nodes.index(node) + 1, node, labels=labels)
-
-
-# Names of the first release.
-ANSWERS = PD_REPLIES

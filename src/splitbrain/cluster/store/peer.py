@@ -728,7 +728,3 @@ class Peer:
         if merging is not None:
             status["merging"] = merging.target.id
         return status
-
-
-# Names of the first release.
-read_note = unpack_metadata

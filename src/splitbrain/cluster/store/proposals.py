@@ -109,7 +109,3 @@ class Proposals:
         proposals = self._by_index.pop(index)
         self.count -= len(proposals)
         return [waiter for _, waiter in proposals]
-
-
-# Names of the first release.
-Waiting = Waiter

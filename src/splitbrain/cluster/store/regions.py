@@ -250,9 +250,3 @@ def _change_peer(peers: list[Peer], change: PeerChange, *, joint: bool) -> None:
         peers.append(peer)
     else:
         peers[position] = peer
-
-
-# Names of the first release.
-merge_misfit = merge_problem
-misfit = change_problem
-raised = with_raised_epoch

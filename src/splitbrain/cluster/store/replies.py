@@ -182,7 +182,3 @@ def size_of(request: Request | RegionalRequest) -> int:
         ):
             return sum(map(len, request.keys))
     return 0
-
-
-# Names of the first release.
-refused = refusal_reply

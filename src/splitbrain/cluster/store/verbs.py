@@ -196,7 +196,3 @@ _VERBS: dict[str, Verb] = {
     "peers": _change_peers,
     "written": _written_keys,
 }
-
-
-# Names of the first release.
-act = run_verb

@@ -232,7 +232,3 @@ def _archive(
     except SplitbrainError as error:
         complain(str(error))
         return None
-
-
-# Names of the first release.
-Ended = DrillResult

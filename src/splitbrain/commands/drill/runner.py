@@ -299,8 +299,3 @@ class _DrillProgress:
             missing=bool(scenario.missing) and not skipped,
             runs=tuple(runs),
         )
-
-
-# Names of the first release.
-Setting = DrillSettings
-Told = RunReport

@@ -193,8 +193,3 @@ def _key(word: str) -> str:
 def _quoted(text: str) -> str:
     """A TOML string: like JSON's, but non-ASCII characters are not escaped, and DEL is."""
     return json.dumps(text, ensure_ascii=False).replace("\x7f", "\\u007f")
-
-
-# Names of the first release.
-Failing = FailingSeed
-Outcome = SeedOutcome

@@ -22,8 +22,6 @@ from splitbrain.data_access.sql.values import (
     strict,
 )
 
-__all__ = ["absolute", "calculate", "negative", "total", "total_type"]
-
 _DIVISION_DIGITS: Final = 4
 """MySQL's div_precision_increment."""
 _WORD_DIGITS: Final = 9

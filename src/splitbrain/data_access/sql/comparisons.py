@@ -26,16 +26,6 @@ from splitbrain.data_access.sql.values import (
     strict,
 )
 
-__all__ = [
-    "between",
-    "compared",
-    "connective",
-    "is_in",
-    "null_safe_equal",
-    "order_of",
-    "truth",
-]
-
 Order: TypeAlias = Callable[[Any, Any], int]
 """Compares two values that are not NULL, and returns -1, 0 or 1."""
 _SOUGHT: Final = ""

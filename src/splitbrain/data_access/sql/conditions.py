@@ -20,8 +20,6 @@ from splitbrain.data_access.sql.scope import Scope, folded
 from splitbrain.data_access.sql.values import ANY, as_bytes, displayed
 from splitbrain.data_access.tables import Column, Span, Table, part_of
 
-__all__ = ["Reads", "has_inexact_bound", "reads_of"]
-
 _LOOKUPS_MAX: Final = 10_000
 """At most this many keys or ranges are looked up one by one."""
 _MIRRORED_COMPARISONS: Final[Mapping[type[exp.Expr], type[exp.Expr]]] = {

@@ -17,8 +17,6 @@ from splitbrain.data_access.sql.syntax import tree_of
 from splitbrain.data_access.sql.values import Expression, displayed
 from splitbrain.data_access.tables import Column
 
-__all__ = ["BITS", "columns_of", "pads"]
-
 BITS: Final = {"tinyint": 8, "smallint": 16, "mediumint": 24, "int": 32, "bigint": 64}
 _SYNONYMS: Final = {
     "integer": "int",

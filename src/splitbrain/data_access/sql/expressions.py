@@ -27,8 +27,6 @@ from splitbrain.data_access.sql.values import (
     strict,
 )
 
-__all__ = ["compiled", "operands_of"]
-
 _SIGNS: Final[Mapping[type[exp.Expr], Sequence[int]]] = {
     exp.EQ: (0,),
     exp.NEQ: (-1, 1),

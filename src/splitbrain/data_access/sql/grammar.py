@@ -21,8 +21,6 @@ from __future__ import annotations
 
 from typing import Final
 
-__all__ = ["GRAMMAR"]
-
 GRAMMAR: Final = """
 statement: rows=(select | insert | update | delete)
   | create_table=create_table | create_database=create_database

@@ -12,8 +12,6 @@ import msgspec
 from splitbrain.data_access.sql.grammar import GRAMMAR
 from splitbrain.data_access.sql.tokens import Token
 
-__all__ = ["Mismatch", "Part", "match"]
-
 
 class Part(msgspec.Struct, frozen=True):
     """A labelled part of a statement.

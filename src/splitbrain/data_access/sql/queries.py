@@ -33,8 +33,6 @@ from splitbrain.data_access.sql.values import (
 )
 from splitbrain.data_access.tables import Row, Table, Tables
 
-__all__ = ["Query"]
-
 _TITLE_BYTES_MAX: Final = 255
 _CONTROL_CHARACTERS: Final = "".join(map(chr, (*range(33), 127)))
 

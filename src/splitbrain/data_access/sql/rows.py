@@ -17,8 +17,6 @@ from splitbrain.data_access.sql.expressions import compiled
 from splitbrain.data_access.sql.scope import Scope, folded
 from splitbrain.data_access.tables import Name, Row, Span, Table, Tables
 
-__all__ = ["ALL", "Selection", "existing_table", "reject_system_database", "visible"]
-
 ALL: Final = 2**65
 """More rows than any LIMIT and OFFSET."""
 _BATCH: Final = 1000

@@ -16,16 +16,6 @@ from splitbrain.data_access.sql.rows import reject_system_database
 from splitbrain.data_access.sql.scope import Context
 from splitbrain.data_access.tables import Name, Table, Tables
 
-__all__ = [
-    "FIRST_DATABASE",
-    "Outcome",
-    "check",
-    "check_name",
-    "define",
-    "has_database",
-    "name_of",
-]
-
 FIRST_DATABASE: Final = "test"
 """It exists from the start, as in a new MariaDB."""
 

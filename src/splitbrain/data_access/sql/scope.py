@@ -27,8 +27,6 @@ from splitbrain.data_access.sql.values import (
 from splitbrain.data_access.sql.variables import Variables
 from splitbrain.data_access.tables import Column, Name, Table
 
-__all__ = ["INSERTED", "Context", "Result", "Scope", "folded", "type_of"]
-
 INSERTED: Final = "\0"
 """Before a column's name in a row: its value in the row that could not be inserted."""
 

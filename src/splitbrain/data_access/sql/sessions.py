@@ -49,8 +49,6 @@ from splitbrain.data_access.transactions import (
     purge,
 )
 
-__all__ = ["LEVELS", "PLANS", "Session", "new_value", "with_names"]
-
 LEVELS: Final[Mapping[str, TxnOptions]] = {
     "READ-UNCOMMITTED": READ_COMMITTED,
     "READ-COMMITTED": READ_COMMITTED,

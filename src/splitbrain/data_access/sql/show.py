@@ -21,8 +21,6 @@ from splitbrain.data_access.sql.values import COLUMN, SYSTEM_TEXT, Type, constan
 from splitbrain.data_access.sql.variables import Variables
 from splitbrain.data_access.tables import Column, Table, Tables
 
-__all__ = ["filtered", "show_schema", "show_variables"]
-
 _TEXT: Final = msgspec.structs.replace(SYSTEM_TEXT, coercibility=COLUMN)
 _CASE_SENSITIVE: Final = Type("text", coercibility=COLUMN)
 _WIDTHS: Final = {

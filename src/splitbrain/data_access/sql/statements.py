@@ -19,8 +19,6 @@ from splitbrain.data_access.sql.scope import INSERTED, Context, Result, Scope, f
 from splitbrain.data_access.sql.values import Expression, as_bytes, is_utf8
 from splitbrain.data_access.tables import Row, Table, Tables
 
-__all__ = ["Delete", "Insert", "Update"]
-
 Assignments = Sequence[tuple[str, Expression]]
 
 

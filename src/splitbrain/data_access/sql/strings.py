@@ -25,18 +25,6 @@ from splitbrain.data_access.sql.values import (
     string_of,
 )
 
-__all__ = [
-    "PACKET_BYTES_MAX",
-    "change_case",
-    "common_type",
-    "compare_strings",
-    "concat",
-    "converted",
-    "length",
-    "like",
-    "substring",
-]
-
 PACKET_BYTES_MAX: Final = 2**24 - 1
 _SAME_CASE_RULES: Final = re.compile("[\0-\u012f\u0131-\u017f\u0386-\u03ce\u0400-\u0481]")
 """Letters whose case mapping is the same in MariaDB's and Python's versions of Unicode."""

@@ -14,8 +14,6 @@ from splitbrain.data_access.refusals import SUPPORTED, SqlError, unsupported
 from splitbrain.data_access.sql.matching import Mismatch, Part, match
 from splitbrain.data_access.sql.tokens import Token, position, tokenize
 
-__all__ = ["Statement", "parsed", "tree_of"]
-
 _ONE: Final = ("this",)
 _TWO: Final = ("this", "expression")
 _ARGUMENTS: Final[Mapping[type[exp.Expr], Sequence[str]]] = {

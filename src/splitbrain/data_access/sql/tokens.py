@@ -11,8 +11,6 @@ from pymysql.constants import ER
 
 from splitbrain.data_access.refusals import SqlError
 
-__all__ = ["Token", "position", "tokenize"]
-
 _RESERVED: Final = frozenset(
     """
     ACCESSIBLE ADD ALL ALTER ANALYZE AND AS ASC ASENSITIVE BEFORE BETWEEN BIGINT BINARY BLOB

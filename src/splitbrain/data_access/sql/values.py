@@ -17,37 +17,6 @@ import msgspec
 
 from splitbrain.data_access.refusals import unsupported
 
-__all__ = [
-    "ANY",
-    "COLUMN",
-    "DOUBLE",
-    "EXACT",
-    "INTEGER",
-    "LITERAL",
-    "NULL",
-    "NUMBER",
-    "SYSTEM_TEXT",
-    "UNSIGNED",
-    "Collation",
-    "Expression",
-    "Number",
-    "Settings",
-    "Type",
-    "as_bytes",
-    "check_numeric",
-    "constant",
-    "derived",
-    "displayed",
-    "double_text",
-    "is_utf8",
-    "number_constant",
-    "number_of",
-    "numeric_prefix",
-    "rounded",
-    "strict",
-    "string_of",
-]
-
 Number: TypeAlias = int | Decimal | float
 Collation: TypeAlias = Literal["nopad", "pad", "general", "other", "date"]
 """Binary with and without significant trailing spaces, general_ci, another one, or a date as text."""

@@ -24,8 +24,6 @@ from splitbrain.data_access.sql.values import (
     constant,
 )
 
-__all__ = ["CHARACTERISTICS", "VERSION", "Variables", "canonical_name"]
-
 VERSION: Final = "8.0.36-splitbrain"
 CHARACTERISTICS: Final = ("transaction_isolation", "transaction_read_only")
 

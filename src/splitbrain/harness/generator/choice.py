@@ -193,8 +193,3 @@ def flip_flop(first: Any, second: Any) -> Generator:
     ['start', 'stop', 'start', 'stop', 'start']
     """
     return FlipFlop((lift(first), lift(second)))
-
-
-# Names of the first release.
-arms = lift_arms
-replaced = replace_at

@@ -426,7 +426,3 @@ def lift(source: Any) -> Generator:
         f"{source!r} cannot be made a generator; "
         f"give None, a mapping, a callable, an iterable or a generator"
     )
-
-
-# Names of the first release.
-Answer = Offer

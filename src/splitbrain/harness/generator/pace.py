@@ -237,7 +237,3 @@ def cache(seconds: float, generator: Any) -> Generator:
     (99, True)
     """
     return Cache(round(seconds * _SECOND), lift(generator))
-
-
-# Names of the first release.
-timed = at_time

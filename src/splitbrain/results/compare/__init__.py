@@ -19,8 +19,6 @@ from splitbrain.results.compare.page import comparison_page
 from splitbrain.results.compare.record import Comparison
 from splitbrain.results.runs import StoredRun, is_run, read_run
 
-__all__ = ["Comparison", "compare_runs", "comparison_page"]
-
 
 def compare_runs(first: Path, second: Path) -> Comparison:
     """Compare two stored runs.

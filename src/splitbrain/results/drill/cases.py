@@ -226,7 +226,3 @@ def faults_text(nemesis: Iterable[str]) -> str:
 def long_time(seconds: float) -> str:
     """A duration in wall time."""
     return span(seconds * 1e9) if math.isfinite(seconds) and seconds > 0 else "0 s"
-
-
-# Names of the first release.
-belongs = is_in_shard

@@ -4,5 +4,3 @@ It needs no script and loads nothing.
 """
 
 from splitbrain.results.hunt_page.page import Campaign, ListedFinding, hunt_page
-
-__all__ = ["Campaign", "ListedFinding", "hunt_page"]

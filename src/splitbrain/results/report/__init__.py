@@ -19,5 +19,3 @@ from __future__ import annotations
 from splitbrain.results.report.build import build_report, write_report
 from splitbrain.results.report.cards import CARDS_MAX
 from splitbrain.results.report.page import ReportData
-
-__all__ = ["CARDS_MAX", "ReportData", "build_report", "write_report"]

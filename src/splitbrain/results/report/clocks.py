@@ -198,8 +198,3 @@ def _farthest_text(line: Sequence[Segment]) -> str:
         (end for segment in line for end in (segment.flipped_ms, segment.last_ms)), key=abs
     )
     return f"{visible(line[0].node)} at most {_signed(farthest)}"
-
-
-# Names of the first release.
-Leg = Segment
-legs_of = segments_of

@@ -19,8 +19,7 @@ from collections.abc import Callable, Sequence
 import msgspec
 from markupsafe import Markup
 
-from splitbrain.history.edn import line_of_op
-from splitbrain.history.edn_ops import unmarked
+from splitbrain.history.edn_ops import line_of_op, unmarked
 from splitbrain.history.op import Op
 from splitbrain.results.report.embed import script_json
 from splitbrain.results.report.size_limits import abbreviate_op
@@ -110,7 +109,3 @@ def _escape_hidden(line: str) -> str:
         return line
     # Escaped as in JSON: characters beyond 16 bits become surrogate pairs.
     return "".join(c if visible(c) == c else json.dumps(c)[1:-1] for c in line)
-
-
-# Names of the first release.
-where = lines_in_history

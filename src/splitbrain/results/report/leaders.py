@@ -129,7 +129,3 @@ def leader_strip(
         gutter=[Label(visible(node), i * ROW) for i, node in enumerate(rows)],
         labels=labels,
     )
-
-
-# Names of the first release.
-reigns = leader_terms

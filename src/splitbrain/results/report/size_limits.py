@@ -309,9 +309,3 @@ def _abbreviate_anomaly(anomaly: Anomaly) -> Anomaly:
         explanation=cut(anomaly.explanation, _SENTENCE_MAX),
         key=abbreviate(anomaly.key, NAME_MAX),
     )
-
-
-# Names of the first release.
-CARDS_ROOM = CARDS_BUDGET
-CardRoom = CardLimits
-written = page_size

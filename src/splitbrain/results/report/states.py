@@ -175,8 +175,3 @@ def reasoning_of(data: Mapping[str, Any]) -> Reasoning:
         line=drawn_order(data),
         unstated=_text(data.get("unstated", "")),
     )
-
-
-# Names of the first release.
-line_of = drawn_order
-listed = as_list

@@ -305,7 +305,3 @@ def fact_rows(facts: Mapping[str, Any], handled: Iterable[str]) -> Pairs:
         for title, _, body in remaining.matrices
     ]
     return [*remaining.rows, *matrix_rows]
-
-
-# Names of the first release.
-doubts = undecided_reasons

@@ -120,7 +120,3 @@ def _meta(page: Page, weight: float) -> dict[str, Any]:
         ],
         "anomalies": page.make_part("Steps from anomaly to anomaly", page.anomaly_steps, []),
     }
-
-
-# Names of the first release.
-over_time = time_charts

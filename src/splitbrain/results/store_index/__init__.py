@@ -8,5 +8,3 @@ for entry in index.search("system:etcd verdict:invalid").entries:
 
 from splitbrain.results.store_index.entry import StoreEntry
 from splitbrain.results.store_index.index import SearchPage, StoreIndex
-
-__all__ = ["SearchPage", "StoreEntry", "StoreIndex"]

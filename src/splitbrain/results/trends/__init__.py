@@ -10,5 +10,3 @@ The input is the entries of ``results.store_index``; no run directory is opened.
 """
 
 from splitbrain.results.trends.page import trend_page
-
-__all__ = ["trend_page"]

@@ -82,7 +82,3 @@ def json_object(
     if not isinstance(value, dict):
         raise Refused(f"{name} must be an object, not {value!r}")
     return value
-
-
-# Names of the first release.
-table = json_object

@@ -139,8 +139,3 @@ class Tally:
             "lateness_ns": self.lateness_ns,
             "damaged": self.damaged,
         }
-
-
-# Names of the first release.
-ANSWER = ECHO_REPLY
-BEAT = HEARTBEAT

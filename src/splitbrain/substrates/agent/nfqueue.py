@@ -160,7 +160,3 @@ def _parse(view: memoryview) -> Packet | None:
     if header is None or len(payload) < 20:
         return None
     return Packet(header[0], header[2], payload)
-
-
-# Names of the first release.
-DROP = _NF_DROP

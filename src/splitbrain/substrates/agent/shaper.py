@@ -299,7 +299,3 @@ class Shaper:
             self._raw_socket.sendto(data, (socket.inet_ntoa(data[16:20]), 0))
         except OSError:  # the link is cut, or the packet too large: lost
             return
-
-
-# Names of the first release.
-Way = LinkKey

@@ -3,6 +3,4 @@
 from splitbrain.substrates.docker.options import OPTIONS
 from splitbrain.substrates.docker.substrate import DockerSubstrate
 
-__all__ = ["OPTIONS", "SUBSTRATES", "DockerSubstrate"]
-
 SUBSTRATES = {"docker": DockerSubstrate}

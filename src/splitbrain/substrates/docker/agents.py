@@ -65,8 +65,3 @@ def why_foreign(container: str, pid: int) -> str:
         f"process {pid} of this machine does not belong to container {container[:12]}: splitbrain must "
         "run on the same machine as the Docker engine, and see its processes"
     )
-
-
-# Names of the first release.
-by_host = agents_on_host
-elsewhere = why_foreign

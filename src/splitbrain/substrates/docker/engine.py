@@ -229,7 +229,3 @@ class LogCopy:
         with contextlib.suppress(Exception):
             self._stream.close()
         await asyncio.to_thread(self._thread.join, _CLOSE_S)
-
-
-# Names of the first release.
-News = EngineEvents

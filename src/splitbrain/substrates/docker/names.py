@@ -6,12 +6,6 @@ import hashlib
 import re
 from collections.abc import Mapping
 
-# Names of the first release.
-from splitbrain.substrates.packets.addresses import PORT as PORT
-from splitbrain.substrates.packets.addresses import address_of as address_of
-from splitbrain.substrates.packets.addresses import free_subnets as free_subnets
-from splitbrain.substrates.packets.addresses import gateway_of as gateway_of
-
 RUN = "splitbrain.run"
 """The label of all objects that a run creates; its value is the run's own label."""
 NODE = "splitbrain.node"

@@ -30,7 +30,8 @@ from typing import Any, Protocol
 
 import msgspec
 
-from splitbrain.contracts.testbed import ExecResult, Program, RunInfo
+from splitbrain.contracts.seen import ExecResult
+from splitbrain.contracts.testbed import Program, RunInfo
 from splitbrain.errors import HostError
 from splitbrain.substrates.docker.agents import why_foreign
 from splitbrain.substrates.docker.engine import Engine
@@ -523,7 +524,3 @@ async def _starve(engine: Engine, container: str, instance: ContainerInstance) -
             f"container {container[:12]}: the kernel did not kill its first process within "
             f"{_WAIT_S:.0f} s of its memory being used up; does its image have sh, head and tail?"
         )
-
-
-# Names of the first release.
-Plan = ContainerSettings

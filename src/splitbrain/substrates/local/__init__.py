@@ -4,7 +4,5 @@ from splitbrain.contracts import topology
 from splitbrain.substrates.local import testbed
 from splitbrain.substrates.local.testbed import LocalSubstrate
 
-__all__ = ["OPTIONS", "SUBSTRATES", "LocalSubstrate"]
-
 SUBSTRATES = {"local": LocalSubstrate}
 OPTIONS = {**testbed.OPTIONS, **topology.OPTIONS}

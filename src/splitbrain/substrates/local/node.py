@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from splitbrain.contracts.testbed import Program, RunInfo
-from splitbrain.substrates.real.node import LIMITS_NEED as LIMITS_NEED  # of the first release
 from splitbrain.substrates.real.process import ProcessHost, ProcessInstance
 from splitbrain.substrates.real.testbed import HOST, ReservedPort, RunFiles
 

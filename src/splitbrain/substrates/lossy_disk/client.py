@@ -12,8 +12,6 @@ import msgspec
 from splitbrain.errors import HostError
 from splitbrain.substrates.lossy_disk.disk import Lost
 
-__all__ = ["LINE_BYTES_MAX", "DiskClient", "why_failed"]
-
 LINE_BYTES_MAX = 1 << 26
 """An answer may list very many lost files."""
 

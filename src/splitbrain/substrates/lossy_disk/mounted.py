@@ -24,8 +24,6 @@ from splitbrain.errors import HostError
 from splitbrain.substrates.lossy_disk.client import LINE_BYTES_MAX, DiskClient, why_failed
 from splitbrain.substrates.tools import mounts, procfs
 
-__all__ = ["MountedDisk", "unmount_lazily", "why_impossible"]
-
 _START_TIMEOUT_S = 30.0
 _END_TIMEOUT_S = 5.0
 

@@ -2,6 +2,4 @@
 
 from splitbrain.substrates.netns.testbed import OPTIONS, NetnsSubstrate
 
-__all__ = ["OPTIONS", "SUBSTRATES", "NetnsSubstrate"]
-
 SUBSTRATES = {"netns": NetnsSubstrate}

@@ -38,7 +38,8 @@ from typing import Any, Protocol
 import msgspec
 
 from splitbrain.contracts.fault import Cut, Shape, combined
-from splitbrain.contracts.testbed import LinkCount, RunInfo
+from splitbrain.contracts.seen import LinkCount
+from splitbrain.contracts.testbed import RunInfo
 from splitbrain.env.random import Random
 from splitbrain.errors import HostError, UnknownName, Unsupported
 from splitbrain.substrates.agent.datagrams import (
@@ -577,7 +578,3 @@ class _ClientSocket(asyncio.DatagramProtocol):
         self._transport.sendto(
             encode(Datagram(kind, CLIENT, 0, 0, 0, nonce), self._secret), address
         )
-
-
-# Names of the first release.
-PacketEnd = PacketNode

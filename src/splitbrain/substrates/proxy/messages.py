@@ -95,8 +95,3 @@ class Reply(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     error: str = ""
     ports: dict[str, int] = {}
     counts: dict[str, Counts] = {}
-
-
-# Names of the first release.
-Answer = Reply
-Order = Request

@@ -314,7 +314,3 @@ class Link:
             held=sum(relay.queued_bytes for relay in relays),
             resets=self._resets,
         )
-
-
-# Names of the first release.
-LIMIT = BUFFER_BYTES_MAX

@@ -22,15 +22,8 @@ from typing import Any, Generic, TypeVar
 
 import msgspec
 
-from splitbrain.contracts.seen import LostData
-from splitbrain.contracts.testbed import (
-    ExecResult,
-    NodeCrash,
-    NodeState,
-    Observation,
-    Program,
-    RunInfo,
-)
+from splitbrain.contracts.seen import ExecResult, LostData, NodeCrash, NodeState, Observation
+from splitbrain.contracts.testbed import Program, RunInfo
 from splitbrain.env.control import control_call
 from splitbrain.errors import HarnessError, HostError, NodeFailed, Unsupported
 from splitbrain.substrates.real.disk import NodeDisk

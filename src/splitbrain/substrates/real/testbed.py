@@ -27,8 +27,9 @@ import msgspec
 
 from splitbrain.contracts.fault import Fault
 from splitbrain.contracts.option import Option
+from splitbrain.contracts.seen import NodeCrash
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.testbed import Links, Net, NodeCrash, RunInfo
+from splitbrain.contracts.testbed import Links, Net, RunInfo
 from splitbrain.env import Caller
 from splitbrain.errors import HostError, RequestError, UnknownName
 from splitbrain.nesting import decode_json
@@ -499,7 +500,3 @@ def bool_option(spec: TestSpec, name: str, *, default: bool) -> bool:
         return msgspec.convert(value, bool, strict=False)
     except msgspec.ValidationError as error:
         raise RequestError(f"option {name}={value!r}: choose true or false") from error
-
-
-# Names of the first release.
-flag = bool_option

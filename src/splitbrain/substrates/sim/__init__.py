@@ -12,7 +12,5 @@ from splitbrain.substrates.sim.knobs import KNOBS
 from splitbrain.substrates.sim.knobs import OPTIONS as OWN_OPTIONS
 from splitbrain.substrates.sim.testbed import SimSubstrate
 
-__all__ = ["OPTIONS", "SUBSTRATES", "SimSubstrate"]
-
 SUBSTRATES = {"sim": SimSubstrate}
 OPTIONS = {**KNOBS, **OWN_OPTIONS, **topology.OPTIONS}

@@ -6,6 +6,4 @@ Besides the nodes, two programs run there: ``remote/supervisor`` and the agent f
 from splitbrain.substrates.ssh.options import OPTIONS
 from splitbrain.substrates.ssh.substrate import SshSubstrate
 
-__all__ = ["OPTIONS", "SUBSTRATES", "SshSubstrate"]
-
 SUBSTRATES = {"ssh": SshSubstrate}

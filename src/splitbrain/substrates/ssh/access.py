@@ -383,8 +383,3 @@ async def _clean(label: str, host_use: _HostUse) -> SweepReport:
         return await access.sweep(host_use.directory, label)
     finally:
         await access.close()
-
-
-# Names of the first release.
-Facts = HostFacts
-Swept = SweepReport

@@ -223,7 +223,3 @@ def _read(file: str) -> tuple[Entry, ...]:
     if not entries:
         raise RequestError(f"--hosts {file}: it lists no host; {_SYNTAX}, one on each line")
     return tuple(entries)
-
-
-# Names of the first release.
-refuse_foreign = refuse_unowned

@@ -7,7 +7,6 @@ import msgspec
 from splitbrain.contracts.option import Option
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import RequestError
-from splitbrain.substrates.real.node import LIMITS_NEED as LIMITS_NEED  # of the first release
 from splitbrain.substrates.real.testbed import KEEP_DATA, bool_option
 from splitbrain.substrates.ssh.hosts import Entry, refuse_unowned, split_hosts
 

@@ -81,7 +81,3 @@ def remove_private(path: str, label: str) -> bool:
         return False
     shutil.rmtree(path, ignore_errors=True)
     return not os.path.lexists(path)
-
-
-# Names of the first release.
-MARK = LABEL_FILE

@@ -128,7 +128,3 @@ def send_signal(pid: int, start: int, signum: signal.Signals) -> bool:
     finally:
         os.close(pidfd)
     return True
-
-
-# Names of the first release.
-look = read_process

@@ -18,8 +18,6 @@ from splitbrain.systems.client_program.process import ClientProcess
 from splitbrain.systems.client_program.sessions import Clients, KvSession, TxnSession
 from splitbrain.systems.jsonlines import Ask
 
-__all__ = ["OPTION", "by_program"]
-
 OPTION: Final = "client-program"
 
 _WHOLE_TRANSACTIONS: Final = frozenset({"append", "wr", "mini"})

@@ -8,8 +8,6 @@ from splitbrain.systems.client_program.sessions import Clients, KvSession, TxnSe
 from splitbrain.systems.endpoint_system import EndpointSystem, TrackedSystem, addresses_of
 from splitbrain.systems.existing_system import refuse_faults
 
-__all__ = ["ClientProgramSystem", "Elsewhere", "ExistingSystemByProgram", "Given"]
-
 
 class ClientProgramSystem(EndpointSystem):
     """Whatever runs already: --endpoints, to which your --client-program speaks; no faults."""

@@ -17,8 +17,6 @@ from typing import Any, Final
 from splitbrain.errors import HarnessError, HostError, Undetermined
 from splitbrain.systems.jsonlines import Message, NotAMessage, decode, encode
 
-__all__ = ["ClientProcess", "Ended"]
-
 _LINE_BYTES_MAX: Final = 1 << 24
 _LOG_LINES: Final = 10
 _LOG_CHARACTERS: Final = 300

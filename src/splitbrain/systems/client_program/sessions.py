@@ -15,9 +15,6 @@ from splitbrain.systems.client_program.process import ClientProcess, Ended
 from splitbrain.systems.jsonlines import Ask, KvByMessages, completed, confirmed
 from splitbrain.systems.optimistic import WholeTransactions
 
-__all__ = ["Clients", "KvSession", "TxnSession"]
-
-
 _START_S: Final = 4.0
 """The time that a program may take to start, in addition to that for a reply."""
 

@@ -7,8 +7,6 @@ from typing import Final
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.systems.existing_system import may_have_failed
 
-__all__ = ["bug_behind", "numbers_of"]
-
 _STALE_READS_FIXED: Final = {4: "3.4.42", 5: "3.5.28", 6: "3.6.9"}
 """By minor version the release in which a pause no longer leads to stale reads."""
 

@@ -16,8 +16,6 @@ from splitbrain.systems.etcd.session import KvSession, end_of
 from splitbrain.systems.etcd.sessions import Sessions, status_of
 from splitbrain.systems.existing_system import ExistingSystem
 
-__all__ = ["Cluster", "access_of", "members_of"]
-
 _PORT: Final = 2379
 _USER: Final = "ETCDCTL_USER"
 """Of ``etcdctl``: a name, or NAME:PASSWORD."""

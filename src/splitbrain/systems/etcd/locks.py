@@ -14,8 +14,6 @@ import splitbrain.systems.etcd.etcd_pb2 as pb
 from splitbrain.errors import Definite, Undetermined
 from splitbrain.systems.etcd.member import Member
 
-__all__ = ["LockSession"]
-
 _WAIT_SHARE: Final = 0.5
 """The share of an operation's time that is spent on waiting for the lock."""
 _RENEWALS_PER_LEASE: Final = 3

@@ -17,8 +17,6 @@ from splitbrain.cluster.rpc.wait_connected import wait_connected
 from splitbrain.errors import Definite, Undetermined
 from splitbrain.systems.etcd.outcome import outcome
 
-__all__ = ["Access", "Member"]
-
 _METHODS: Final[Mapping[type, tuple[str, Any]]] = {
     pb.RangeRequest: ("/etcdserverpb.KV/Range", pb.RangeResponse),
     pb.PutRequest: ("/etcdserverpb.KV/Put", pb.PutResponse),

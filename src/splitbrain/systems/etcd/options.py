@@ -5,8 +5,6 @@ from __future__ import annotations
 from splitbrain.contracts.option import Option
 from splitbrain.contracts.spec import TestSpec
 
-__all__ = ["OPTIONS", "serializable_reads"]
-
 OPTIONS = {
     "lease-s": Option(
         words="etcd, locks=service: time to live of a lock's lease, in seconds",

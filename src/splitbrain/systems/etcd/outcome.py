@@ -19,8 +19,6 @@ import grpc
 
 from splitbrain.errors import Definite, Undetermined
 
-__all__ = ["outcome"]
-
 _DEFINITE: Final[Mapping[str, str]] = {
     "etcdserver: no leader": "no-leader",
     "raft proposal dropped": "no-leader",

@@ -15,8 +15,6 @@ from splitbrain.systems.etcd.member import Access, Member
 from splitbrain.systems.etcd.sessions import Sessions, status_of
 from splitbrain.systems.program import ProgramSystem, Running
 
-__all__ = ["Started"]
-
 _STATUS_TIMEOUT_S: Final = 0.5
 
 

@@ -9,8 +9,6 @@ from splitbrain.errors import Definite
 from splitbrain.systems.etcd.member import Member
 from splitbrain.systems.values import decoded, encoded
 
-__all__ = ["KvSession", "change_of", "end_of"]
-
 
 class KvSession:
     """See ``contracts.workload.Kv``.

@@ -18,8 +18,6 @@ from splitbrain.systems.etcd.session import KvSession
 from splitbrain.systems.etcd.transactions import TxnSession
 from splitbrain.systems.program import Prefixed
 
-__all__ = ["Sessions", "status_of"]
-
 _MIN_VERSION: Final = (3, 3)
 """The first version that compares ranges, without which a transaction would miss new keys."""
 

@@ -22,8 +22,6 @@ from splitbrain.systems.existing_system import (
 )
 from splitbrain.systems.values import encoded
 
-__all__ = ["OPTIONS", "Etcd"]
-
 _PEER: Final = "peer"
 _SETTINGS: Final = "etcd.yaml"
 _READ_FROM: Final = ("leader", "eventual")

@@ -21,8 +21,6 @@ from splitbrain.systems.etcd.session import change_of, end_of
 from splitbrain.systems.optimistic import OptimisticTxn, WithoutTimestamps, pairs_of
 from splitbrain.systems.values import decoded
 
-__all__ = ["TxnSession"]
-
 T = TypeVar("T")
 
 

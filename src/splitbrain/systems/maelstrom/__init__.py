@@ -10,6 +10,4 @@ neighbours.py    the topologies that broadcasting nodes are sent
 
 from splitbrain.systems.maelstrom.system import OPTIONS, Maelstrom
 
-__all__ = ["OPTIONS", "SYSTEMS", "Maelstrom"]
-
 SYSTEMS = {"maelstrom": Maelstrom}

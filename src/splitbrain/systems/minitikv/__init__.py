@@ -4,6 +4,4 @@ from __future__ import annotations
 
 from splitbrain.systems.minitikv.system import OPTIONS, Minitikv
 
-__all__ = ["OPTIONS", "SYSTEMS", "Minitikv"]
-
 SYSTEMS = {"minitikv": Minitikv}

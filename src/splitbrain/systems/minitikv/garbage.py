@@ -185,8 +185,3 @@ class GarbageCollector:
             self._task.cancel()
             await asyncio.gather(self._task, return_exceptions=True)
         await self._client.close()
-
-
-# Names of the first release.
-Garbage = GarbageCollector
-times_of = garbage_times

@@ -99,9 +99,3 @@ def members_of(spec: TestSpec) -> tuple[str, ...]:
     if has_pd_nodes(spec):
         return spec.nodes[-len(MEMBERS) :]
     return spec.nodes[: 3 if len(spec.nodes) >= 3 else 1]
-
-
-# Names of the first release.
-PLACE_OPTIONS = ROLE_OPTIONS
-check_place = check_roles
-lives_apart = has_pd_nodes

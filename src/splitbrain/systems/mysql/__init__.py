@@ -14,6 +14,4 @@ What they have in common with other databases is in ``systems/sql``.
 
 from splitbrain.systems.mysql.system import OPTIONS, MySql
 
-__all__ = ["OPTIONS", "SYSTEMS", "MySql"]
-
 SYSTEMS = {"mysql": MySql, "mariadb": MySql}

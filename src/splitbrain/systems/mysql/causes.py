@@ -9,8 +9,6 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.systems.existing_system import may_have_failed
 from splitbrain.systems.sql.causes import SINGLE_KEYS, is_late, says
 
-__all__ = ["cause_of", "reads_wait"]
-
 _FORBIDDEN_BY_SNAPSHOTS: Final = frozenset(
     {
         "G-single",

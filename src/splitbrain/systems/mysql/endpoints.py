@@ -12,8 +12,6 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import RequestError
 from splitbrain.systems.endpoints import Endpoint, endpoints_of, secret_of, tls_of
 
-__all__ = ["Server", "servers_of"]
-
 _SCHEMES: Final = {"mysql": 3306, "mariadb": 3306}
 _FILES: Final = ("cafile", "certfile", "keyfile")
 _TLS: Final = ("on", "off")

@@ -9,8 +9,6 @@ from typing import Final
 from splitbrain.contracts.testbed import Links, Node
 from splitbrain.systems.sql.running import Started
 
-__all__ = ["PORTS", "SUSPECT_S", "Cluster", "settings_of"]
-
 PORTS: Final = ("galera", "ist", "sst")
 """For group communication, incremental and full state transfers."""
 

@@ -11,8 +11,6 @@ import hashlib
 from collections.abc import Sequence
 from typing import Final
 
-__all__ = ["JOIN", "USER", "command"]
-
 USER: Final = "splitbrain"
 
 JOIN: Final = "join"

@@ -14,8 +14,6 @@ import pymysql
 
 from splitbrain.errors import Definite, Undetermined
 
-__all__ = ["outcome"]
-
 _DEFINITE: Final[Mapping[int, str]] = {
     1020: "write-conflict",  # innodb_snapshot_isolation: the row is newer than what was read
     1037: "no-resources",

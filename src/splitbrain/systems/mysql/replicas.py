@@ -15,8 +15,6 @@ from splitbrain.systems.sql.connection import Connection
 from splitbrain.systems.sql.replicated import Replicated
 from splitbrain.systems.sql.table import Dialect
 
-__all__ = ["Replicas", "settings_of"]
-
 _POLL_S: Final = 0.1
 _NET_TIMEOUT_S: Final = 2
 """``slave_net_timeout``: the default of a minute is longer than a test."""

@@ -19,8 +19,6 @@ from splitbrain.systems.mysql.outcome import outcome
 from splitbrain.systems.sql.connection import Answer
 from splitbrain.systems.sql.table import Dialect
 
-__all__ = ["DIALECT", "IN_DATABASE", "Connection"]
-
 T = TypeVar("T")
 
 _COLUMNS: Final = "(k VARBINARY(255) PRIMARY KEY, v LONGBLOB NOT NULL)"

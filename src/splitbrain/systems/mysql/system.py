@@ -36,8 +36,6 @@ from splitbrain.systems.sql.fault_model import FAULT_MODEL
 from splitbrain.systems.sql.running import ExistingServers, Started
 from splitbrain.systems.sql.transactions import isolation_of
 
-__all__ = ["OPTIONS", "MySql"]
-
 _REJOIN_S: Final = 5.0
 """About how long a killed node takes to be synced again."""
 

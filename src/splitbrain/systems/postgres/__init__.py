@@ -14,6 +14,4 @@ To add another database you may copy this package:
 
 from splitbrain.systems.postgres.system import OPTIONS, Postgres
 
-__all__ = ["OPTIONS", "SYSTEMS", "Postgres"]
-
 SYSTEMS = {"postgres": Postgres}

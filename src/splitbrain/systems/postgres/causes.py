@@ -9,8 +9,6 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.systems.existing_system import may_have_failed
 from splitbrain.systems.sql.causes import is_late, says
 
-__all__ = ["cause_of"]
-
 
 def cause_of(spec: TestSpec, kind: str, settings: Mapping[str, str]) -> str:
     """Why servers with these settings may show an anomaly of that kind; empty if none explains it.

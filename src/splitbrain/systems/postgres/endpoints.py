@@ -13,8 +13,6 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import RequestError
 from splitbrain.systems.endpoints import addresses_of, password_error
 
-__all__ = ["endpoints_of", "place_of"]
-
 _SCHEME: Final = re.compile(r"postgres(ql)?://")
 _PASSWORD_ERROR: Final = ("a URL", "give it by PGPASSWORD, ~/.pgpass or a service file")
 

@@ -28,20 +28,6 @@ from collections.abc import Mapping
 
 import msgspec
 
-__all__ = [
-    "Copy",
-    "Follow",
-    "Group",
-    "Lead",
-    "Promote",
-    "Seen",
-    "ServerStatus",
-    "Step",
-    "begin",
-    "decide",
-    "settings_of",
-]
-
 _RETRY_MS = 100
 _START_S = 60.0
 """How long the first primary may take to start, also on a slow disk."""

@@ -31,8 +31,6 @@ from splitbrain.systems.postgres.failover import (
 from splitbrain.systems.postgres.session import Connection
 from splitbrain.systems.sql.connection import Answer
 
-__all__ = ["Members"]
-
 _POLL_S: Final = 0.1
 _SEGMENT_BITS: Final = 24
 """A segment of the log has 16 MB."""

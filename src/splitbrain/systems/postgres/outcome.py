@@ -15,8 +15,6 @@ import psycopg
 
 from splitbrain.errors import Definite, Undetermined
 
-__all__ = ["outcome"]
-
 _DEFINITE: Final[Mapping[str, str]] = {
     "0A": "not-supported",
     "21": "refused",  # a subquery gave several rows

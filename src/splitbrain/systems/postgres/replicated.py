@@ -15,8 +15,6 @@ from splitbrain.systems.postgres.session import DIALECT, Connection
 from splitbrain.systems.program import ProgramSystem
 from splitbrain.systems.sql import replicated
 
-__all__ = ["Replicated"]
-
 _POLL_S: Final = 0.05
 
 

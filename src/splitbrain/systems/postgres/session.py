@@ -15,8 +15,6 @@ from splitbrain.systems.postgres.outcome import outcome
 from splitbrain.systems.sql.connection import Answer
 from splitbrain.systems.sql.table import Dialect
 
-__all__ = ["DIALECT", "Connection"]
-
 DIALECT: Final = Dialect(
     system="PostgreSQL",
     rights="it needs a primary, and GRANT CREATE ON DATABASE ... TO its user",

@@ -37,9 +37,6 @@ from splitbrain.systems.sql.fault_model import FAULT_MODEL
 from splitbrain.systems.sql.running import ExistingServers, Started
 from splitbrain.systems.sql.transactions import isolation_of
 
-__all__ = ["OPTIONS", "Postgres", "find_binaries"]
-
-
 _ISOLATION: Final[Mapping[str, str]] = {
     "serializable": "serializable",
     "repeatable-read": "snapshot-isolation",

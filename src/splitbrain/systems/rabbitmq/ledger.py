@@ -14,8 +14,6 @@ from typing import Final
 
 from splitbrain.errors import Definite
 
-__all__ = ["Ledger"]
-
 _POLL_S: Final = 0.05
 
 

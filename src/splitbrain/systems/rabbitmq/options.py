@@ -5,8 +5,6 @@ from __future__ import annotations
 from splitbrain.contracts.option import Option
 from splitbrain.contracts.spec import TestSpec
 
-__all__ = ["OPTIONS", "member_name"]
-
 OPTIONS = {
     "queue-type": Option(
         words=(

@@ -17,8 +17,6 @@ from aiormq.exceptions import (
 
 from splitbrain.errors import Definite, Undetermined
 
-__all__ = ["outcome"]
-
 
 def outcome(error: BaseException) -> Definite | Undetermined:
     """The exception for a failed call.

@@ -27,8 +27,6 @@ from splitbrain.systems.rabbitmq.settings import (
     settings_of,
 )
 
-__all__ = ["PASSWORD", "Cluster", "ExistingBrokers", "GivenBrokers"]
-
 PASSWORD: Final = "RABBITMQ_DEFAULT_PASS"  # noqa: S105 - a name
 """The environment variable; a broker's container takes it, too."""
 

@@ -21,8 +21,6 @@ from splitbrain.systems.rabbitmq.outcome import outcome
 from splitbrain.systems.rabbitmq.settings import Version, release_of, version_of
 from splitbrain.systems.values import decoded, encoded
 
-__all__ = ["HEARTBEAT_S", "Broker", "Session"]
-
 T = TypeVar("T")
 
 HEARTBEAT_S: Final = 2

@@ -12,15 +12,6 @@ from typing import Any, Final
 from splitbrain.contracts.testbed import Node
 from splitbrain.errors import HostError
 
-__all__ = [
-    "Version",
-    "logged_version",
-    "refuse_version",
-    "release_of",
-    "settings_of",
-    "version_of",
-]
-
 Version = tuple[int, ...]
 
 _QUORUM_QUEUES: Final = (3, 8)

@@ -21,8 +21,6 @@ from splitbrain.systems.existing_system import DatabaseSystem, refuse_faults
 from splitbrain.systems.program import need_driver
 from splitbrain.systems.rabbitmq.options import OPTIONS, member_name
 
-__all__ = ["OPTIONS", "RabbitMQ"]
-
 _SCHEMES: Final = {"amqp": 5672, "amqps": 5671}
 _USER: Final = "splitbrain"
 _LAUNCH: Final = """

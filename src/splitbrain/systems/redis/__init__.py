@@ -14,6 +14,4 @@ outcome.py       which errors mean that a command has certainly failed
 
 from splitbrain.systems.redis.system import OPTIONS, Redis, Valkey
 
-__all__ = ["OPTIONS", "SYSTEMS", "Redis", "Valkey"]
-
 SYSTEMS = {"redis": Redis, "valkey": Valkey}

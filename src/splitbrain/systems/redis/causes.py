@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-__all__ = ["explanation"]
-
 
 def explanation(settings: Mapping[str, str], *, killed: bool) -> str:
     """Why a server with these settings may lose acknowledged writes; empty if it should not.

@@ -16,8 +16,6 @@ from splitbrain.systems.redis.session import KvSession
 from splitbrain.systems.redis.settings import server_name, settings_of
 from splitbrain.systems.redis.transactions import TxnSession
 
-__all__ = ["Servers", "servers_of"]
-
 _SCHEMES: Final = {"redis": 6379, "rediss": 6379}
 _PASSWORD: Final = "REDISCLI_AUTH"  # noqa: S105 - the variable that redis-cli reads
 

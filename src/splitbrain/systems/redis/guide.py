@@ -14,8 +14,6 @@ from redis.exceptions import RedisError
 from splitbrain.systems.redis.line import connected
 from splitbrain.systems.redis.node import PRIMARY
 
-__all__ = ["Guide"]
-
 _POLL_S: Final = 0.25
 _SENTINEL_TIMEOUT_S: Final = 0.5
 """After this time without an answer the next sentinel is asked."""

@@ -13,8 +13,6 @@ from redis.exceptions import RedisError, ResponseError
 from splitbrain.errors import Definite, Undetermined
 from splitbrain.systems.redis.outcome import outcome
 
-__all__ = ["Command", "Line", "Open", "connected"]
-
 Command = tuple[str | bytes, ...]
 _RECONNECT_PAUSE_S: Final = 0.1
 

@@ -12,8 +12,6 @@ from typing import Any, Final
 
 import msgspec
 
-__all__ = ["PRIMARY", "Place", "argv", "files"]
-
 PRIMARY: Final = "splitbrain"
 """The sentinels' name of the monitored primary."""
 

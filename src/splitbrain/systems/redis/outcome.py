@@ -14,8 +14,6 @@ from redis.exceptions import RedisError, ResponseError
 
 from splitbrain.errors import Definite, Undetermined
 
-__all__ = ["outcome"]
-
 _DEFINITE: Final[Mapping[str, str]] = {
     "READONLY": "read-only",  # a replica
     "NOREPLICAS": "no-replicas",  # fewer than min-replicas-to-write

@@ -22,8 +22,6 @@ from splitbrain.systems.redis.session import KvSession
 from splitbrain.systems.redis.settings import info_of, server_name, settings_of
 from splitbrain.systems.redis.transactions import TxnSession
 
-__all__ = ["Started", "latest_first"]
-
 _QUERY_TIMEOUT_S: Final = 0.5
 
 

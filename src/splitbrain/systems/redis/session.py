@@ -8,8 +8,6 @@ from splitbrain.errors import Definite
 from splitbrain.systems.redis.line import Line
 from splitbrain.systems.values import decoded, encoded
 
-__all__ = ["KvSession"]
-
 _ABSENT: Final = b""
 """Stands for an absent key in the script's arguments; no value is empty."""
 

@@ -9,8 +9,6 @@ from redis.exceptions import ResponseError
 
 from splitbrain.systems.redis.line import Line
 
-__all__ = ["info_of", "server_name", "settings_of"]
-
 _SETTING_NAMES: Final = (
     "appendonly",
     "appendfsync",

@@ -25,8 +25,6 @@ from splitbrain.systems.program import need_driver, refuse_existing_containers
 from splitbrain.systems.redis import node as nodes
 from splitbrain.systems.redis.causes import explanation
 
-__all__ = ["OPTIONS", "Redis", "Valkey"]
-
 _READ_FROM: Final = ("leader", "eventual")
 _SETTINGS: Final = ("appendfsync", "min-replicas-to-write", "min-replicas-max-lag")
 """Options that are settings of the server, by the same names."""

@@ -20,8 +20,6 @@ from splitbrain.systems.redis.line import Command, Line
 from splitbrain.systems.redis.outcome import outcome
 from splitbrain.systems.values import decoded, encoded
 
-__all__ = ["TxnSession"]
-
 T = TypeVar("T")
 
 _KEY_INDEX: Final = "names"

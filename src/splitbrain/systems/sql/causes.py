@@ -9,8 +9,6 @@ from splitbrain.checkers.isolation.levels import FORBIDS, ruled_out
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.systems.sql.transactions import isolation_of
 
-__all__ = ["SINGLE_KEYS", "by_isolation", "is_late", "says"]
-
 SINGLE_KEYS: Final = ("stale-read", "stale-element", "lost-write", "lost-element")
 """Kinds of anomalies of a single key."""
 _ORDER_SUFFIXES: Final = ("-realtime", "-process")

@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, NamedTuple, Protocol
 
-__all__ = ["Answer", "Connection"]
-
 
 class Answer(NamedTuple):
     """The result of a statement.

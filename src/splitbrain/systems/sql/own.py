@@ -42,8 +42,6 @@ from splitbrain.systems.sql.connection import Answer
 from splitbrain.systems.sql.running import ExistingServers, Started
 from splitbrain.systems.sql.table import Dialect
 
-__all__ = ["SqlSystem"]
-
 _REFUSALS: Final[Mapping[str, str]] = {
     "IntegrityError": "already-exists",
     "ProgrammingError": "refused",

@@ -11,8 +11,6 @@ from splitbrain.systems.sql.running import Started
 from splitbrain.systems.sql.session import KvSession
 from splitbrain.systems.sql.transactions import TxnSession
 
-__all__ = ["Replicated"]
-
 T = TypeVar("T")
 
 

@@ -19,8 +19,6 @@ from splitbrain.systems.sql.session import KvSession
 from splitbrain.systems.sql.table import Dialect, Table
 from splitbrain.systems.sql.transactions import TxnSession, isolation_of
 
-__all__ = ["ExistingServers", "Given", "Started"]
-
 _POLL_S: Final = 0.05
 _REPLICATION_TIMEOUT_S: Final = 10.0
 

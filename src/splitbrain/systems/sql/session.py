@@ -9,8 +9,6 @@ from splitbrain.systems.sql.connection import Connection
 from splitbrain.systems.sql.table import Table, text_of
 from splitbrain.systems.values import decoded
 
-__all__ = ["KvSession"]
-
 
 class KvSession:
     """See ``contracts.workload.Kv``."""

@@ -9,8 +9,6 @@ import msgspec
 
 from splitbrain.systems.values import encoded
 
-__all__ = ["Dialect", "Table", "text_of"]
-
 _UNLIMITED: Final = 2**63 - 1
 
 

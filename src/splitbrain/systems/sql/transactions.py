@@ -18,8 +18,6 @@ from splitbrain.systems.sql.connection import Answer, Connection
 from splitbrain.systems.sql.table import Table, text_of
 from splitbrain.systems.values import decoded
 
-__all__ = ["TxnSession", "isolation_of"]
-
 T = TypeVar("T")
 
 

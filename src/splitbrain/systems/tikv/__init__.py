@@ -2,6 +2,4 @@
 
 from splitbrain.systems.tikv.system import OPTIONS, Tikv
 
-__all__ = ["OPTIONS", "SYSTEMS", "Tikv"]
-
 SYSTEMS = {"tikv": Tikv}

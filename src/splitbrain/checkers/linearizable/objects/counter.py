@@ -22,8 +22,6 @@ from splitbrain.history.contradictions import with_replaced
 from splitbrain.history.history import History
 from splitbrain.history.op import Op
 
-__all__ = ["Counter"]
-
 
 class Counter(BundledObject):
     """add, read: each read returns the sum of what was added before it.

@@ -33,8 +33,6 @@ from splitbrain.errors import BadOperation, RequestError
 from splitbrain.history.history import History
 from splitbrain.history.op import Op
 
-__all__ = ["FencedLock", "Lock", "Mutex", "ReentrantLock", "Semaphore"]
-
 _AT_LEAST: Final = "at least"
 """In the state of a fenced lock: the holder's fence is not known exactly."""
 

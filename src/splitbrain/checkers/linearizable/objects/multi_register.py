@@ -13,8 +13,6 @@ from splitbrain.errors import BadOperation
 from splitbrain.history.history import History, freeze
 from splitbrain.history.op import Op
 
-__all__ = ["MultiRegister"]
-
 _KINDS: Final = {"r": "r", "read": "r", "w": "w", "write": "w"}
 
 

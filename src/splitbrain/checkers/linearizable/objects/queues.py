@@ -29,8 +29,6 @@ from splitbrain.errors import BadOperation
 from splitbrain.history.history import History, freeze
 from splitbrain.history.op import Op
 
-__all__ = ["FifoQueue", "PriorityQueue", "Stack", "UnorderedQueue"]
-
 
 class FifoQueue(BundledObject):
     """enqueue, dequeue, drain: the element that came first leaves first."""

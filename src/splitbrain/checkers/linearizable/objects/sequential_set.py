@@ -18,8 +18,6 @@ from splitbrain.checkers.linearizable.sequential_object import ANY
 from splitbrain.history.history import Frozen, History, freeze
 from splitbrain.history.op import Op
 
-__all__ = ["SequentialSet"]
-
 _BOOLEANS: Final = (Frozen.TRUE, Frozen.FALSE)
 
 

@@ -41,18 +41,6 @@ from splitbrain.substrates.wheels import (
     wheel,
 )
 
-__all__ = [
-    "ImageInfo",
-    "Step",
-    "Told",
-    "build",
-    "connect",
-    "default_tag",
-    "engine_errors",
-    "ensure",
-    "find",
-]
-
 if TYPE_CHECKING:
     from docker import DockerClient
 

@@ -274,8 +274,3 @@ def import_base(client: DockerClient, tarball: Path, reference: str) -> None:
         client.api.import_image_from_file(
             str(tarball), repository=name, tag=tag, changes=labels
         )
-
-
-# Names of the first release.
-MADE = LOCAL_IMAGE
-USUAL = REGISTRY_IMAGE

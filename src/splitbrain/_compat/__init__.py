@@ -1,0 +1,130 @@
+"""Keeps the names of earlier releases working.  splitbrain itself never imports this package.
+
+``splitbrain/__init__.py`` loads it when a program requests a module or an attribute that does not
+exist.  Four tables, with module names relative to ``splitbrain``, decide the result:
+
+    exports.txt   MODULE NAME...                 what the module's ``__all__`` listed
+    modules.txt   MODULE MODULE                  the module that has most of its names now
+    names.txt     MODULE:NAME MODULE:NAME        a name that was renamed, or moved on its own
+    removed.txt   MODULE:NAME ADVICE             a name without an equivalent; it raises ImportError
+
+The modules of this package are adapters for released functions and classes whose successors have
+another signature.  ``names.txt`` refers to them.
+"""
+
+from __future__ import annotations
+
+import sys
+from functools import cache
+from importlib import import_module, resources
+from importlib.abc import Loader
+from importlib.machinery import ModuleSpec
+from importlib.util import find_spec as find_current_spec
+from types import CodeType, ModuleType
+from typing import Any
+
+_PREFIX = "splitbrain."
+
+_originals: dict[tuple[str, str], Any] = {}
+"""The values that assignments to old modules have replaced, by module and name."""
+
+
+@cache
+def table(name: str) -> dict[str, str]:
+    """The first word of each line of a table, mapped to the rest of the line."""
+    text = resources.files(__name__).joinpath(f"{name}.txt").read_text(encoding="utf-8")
+    return dict(line.partition(" ")[::2] for line in text.splitlines())
+
+
+@cache
+def _old_modules() -> frozenset[str]:
+    """All modules in the tables, and the packages that contain them."""
+    keys = (*table("modules"), *table("names"), *table("removed"))
+    paths = [key.partition(":")[0].split(".") for key in keys]
+    return frozenset(".".join(path[: end + 1]) for path in paths for end in range(len(path)))
+
+
+def _location(module: str, name: str) -> tuple[ModuleType, str] | None:
+    """The current module and name of an old name, according to the tables."""
+    key = f"{module}:{name}"
+    if advice := table("removed").get(key):
+        raise ImportError(
+            f"{_PREFIX}{module}.{name} was removed. {advice}", name=_PREFIX + module
+        )
+    if target := table("names").get(key):
+        home, _, new_name = target.partition(":")
+        return import_module(f"{_PREFIX}{home}".rstrip(".")), new_name
+    if home := table("modules").get(module, ""):
+        return import_module(_PREFIX + home), name
+    return None
+
+
+def attribute(full_name: str, name: str) -> Any:
+    """The value that ``name`` had in a module.  Raises AttributeError if it never had one."""
+    module = full_name.removeprefix("splitbrain").removeprefix(".")
+    if name == "__all__" and module in table("exports"):
+        exported = table("exports")[module].split()
+        return [each for each in exported if f"{module}:{each}" not in table("removed")]
+    if not name.startswith("__"):
+        is_renamed = f"{module}:{name}" in table("names")
+        if not is_renamed and f"{module}.{name}".lstrip(".") in _old_modules():
+            return import_module(f"{full_name}.{name}")
+        if (location := _location(module, name)) and hasattr(*location):
+            return getattr(*location)
+    raise AttributeError(f"module {full_name!r} has no attribute {name!r}")
+
+
+class _OldModule(ModuleType):
+    """Stands in for a module that no longer exists.
+
+    Assignments are forwarded like reads, so that patching a name here affects the current code.
+    """
+
+    def __getattr__(self, name: str) -> Any:
+        return attribute(self.__name__, name)
+
+    def __setattr__(self, name: str, value: Any) -> None:
+        is_own = name.startswith("__") or f"{self.__name__}.{name}" in sys.modules
+        location = None if is_own else _location(self.__name__.removeprefix(_PREFIX), name)
+        if location is None or not hasattr(*location):
+            super().__setattr__(name, value)
+        else:
+            _originals.setdefault((self.__name__, name), getattr(*location))
+            setattr(*location, value)
+
+    def __delattr__(self, name: str) -> None:
+        # pytest and mock undo a patch by deleting it, because the name was not in ``__dict__``.
+        if (self.__name__, name) in _originals:
+            setattr(self, name, _originals[self.__name__, name])
+            del _originals[self.__name__, name]
+        else:
+            super().__delattr__(name)
+
+    def __dir__(self) -> list[str]:
+        return [*vars(self), *getattr(self, "__all__", ())]
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return import_module, (self.__name__,)
+
+
+class _OldModuleLoader(Loader):
+    def create_module(self, spec: ModuleSpec) -> ModuleType:
+        return _OldModule(spec.name)
+
+    def exec_module(self, module: ModuleType) -> None:
+        """Do nothing: each name is imported when it is first used."""
+
+    def get_code(self, full_name: str) -> CodeType | None:
+        """The code of the module's successor, for ``python -m OLD_NAME``."""
+        home = table("modules").get(full_name.removeprefix(_PREFIX))
+        spec = find_current_spec(_PREFIX + home) if home else None
+        return spec.loader.get_code(spec.name) if spec else None  # type: ignore[union-attr]
+
+
+def find_spec(fullname: str) -> ModuleSpec | None:
+    """The import spec of a module that no longer exists, or None if it never existed."""
+    module = fullname.removeprefix(_PREFIX)
+    if module not in _old_modules():
+        return None
+    is_package = any(other.startswith(f"{module}.") for other in _old_modules())
+    return ModuleSpec(fullname, _OldModuleLoader(), is_package=is_package)
