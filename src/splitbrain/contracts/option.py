@@ -1,22 +1,53 @@
-"""What ``--option NAME=VALUE`` may be.
+"""Typed declarations of the options that ``--option NAME=VALUE`` accepts.
 
-The module that uses an option declares it:
+The component that uses options declares them once, as attributes of an ``Options`` class.  The
+attribute gives the name, and its annotation gives the type and the allowed words:
 
-    OPTIONS = {"accounts": Option(words="bank: number of accounts", default=6, between=(2, MOST))}
+>>> from typing import Literal
+>>> class CacheOptions(Options, owner="cache"):
+...     max_entries: int = option(100, "Number of entries in the cache.", between=(1, 10_000))
+...     eviction: Literal["lru", "random"] = option("lru", "Which entry is evicted first.")
+>>> CacheOptions.of({"max-entries": 5})
+CacheOptions(max_entries=5, eviction='lru')
+
+The module lists them in its ``OPTIONS`` table, from which the catalog validates and documents them:
+
+>>> OPTIONS = CacheOptions.declarations()
+>>> OPTIONS["eviction"].check("eviction", "fifo")
+Traceback (most recent call last):
+splitbrain.errors.RequestError: option eviction=fifo: one of lru, random is needed
 """
 
 from __future__ import annotations
 
 import math
 from collections.abc import Mapping
-from typing import Any, Final
+from functools import cache
+from types import NoneType, UnionType
+from typing import (
+    Any,
+    ClassVar,
+    Final,
+    Literal,
+    Self,
+    Union,
+    get_args,
+    get_origin,
+    get_type_hints,
+)
 
 import msgspec
 
+from splitbrain.contracts.spec import Scalar, TestSpec
 from splitbrain.errors import RequestError, UnknownName
 
 MOST = 1_000_000.0
 """The upper bound of all numeric options."""
+
+_BOOLEANS: Final = {
+    **dict.fromkeys(("true", "yes", "on", "1"), True),
+    **dict.fromkeys(("false", "no", "off", "0"), False),
+}
 
 _NAMES: Final = """
     accounts answered-share assertions-off balance-leaders balance-regions check
@@ -62,6 +93,8 @@ class Option(msgspec.Struct, frozen=True, kw_only=True):
         some_of: it must be one or more of these, separated by commas.
         alone: the value of ``some_of`` that cannot be combined with others.
         kind: what a value of ``some_of`` is called in the message about an unknown one.
+        type: ``bool``, ``int``, ``float``, ``str`` or ``tuple``; None if the value is used as given.
+        owner: the component that declares it, under which ``list options`` shows it.
     """
 
     words: str
@@ -72,6 +105,8 @@ class Option(msgspec.Struct, frozen=True, kw_only=True):
     some_of: tuple[str, ...] = ()
     alone: str = ""
     kind: str = "word"
+    type: Any = None
+    owner: str = ""
 
     def by_default(self, value: Any) -> Option:
         """The same option with another default."""
@@ -93,7 +128,9 @@ class Option(msgspec.Struct, frozen=True, kw_only=True):
         """Refuse (RequestError) a value that this option, called ``name``, does not accept."""
         if self.some_of:
             self._check_choices(name, value)
-        if (
+        if self.type is bool:
+            self.convert(name, value)
+        elif (
             self.one_of
             and (str(value).lower() if isinstance(value, bool) else value) not in self.one_of
         ):
@@ -108,6 +145,21 @@ class Option(msgspec.Struct, frozen=True, kw_only=True):
                 raise RequestError(
                     f"option {name}={value}: {noun} from {least:.7g} to {most:.7g} is needed"
                 )
+
+    def convert(self, name: str, value: Any) -> Any:
+        """The value in the option's type.  Ranges are not checked, so that stored runs still open."""
+        if value is None or self.type is None:
+            return value
+        if self.type is tuple:
+            return value if isinstance(value, tuple) else words_of(value)
+        text = str(value).lower() if isinstance(value, bool) else str(value)
+        try:
+            if self.type is bool:
+                return _BOOLEANS[text.lower()]
+            return text if self.type is str else self.type(value)
+        except (KeyError, ValueError, OverflowError):
+            expected = "one of true, false" if self.type is bool else "a number"
+            raise RequestError(f"option {name}={value}: {expected} is needed") from None
 
     def _check_choices(self, name: str, value: Any) -> None:
         choices = words_of(value)
@@ -127,3 +179,121 @@ class Option(msgspec.Struct, frozen=True, kw_only=True):
 def values_of(declared: Mapping[str, Option], given: Mapping[str, Any]) -> dict[str, Any]:
     """The given options, with the defaults of the declared options that are not given."""
     return {name: option.default for name, option in declared.items()} | dict(given)
+
+
+def option(
+    default: Any,
+    help: str,  # noqa: A002 - as in argparse and click
+    *,
+    between: tuple[float, float] | None = None,
+    one_of: tuple[str, ...] = (),
+    some_of: tuple[str, ...] = (),
+    alone: str = "",
+    kind: str = "word",
+) -> Any:
+    """Declare an attribute of an ``Options`` class.
+
+    Args:
+        default: the value if the option is not given.  Use None, and annotate ``TYPE | None``, if the
+            default is computed or if it matters whether the option was given.
+        help: a sentence that makes sense on its own.  The default and the range are added to it.
+        between: the smallest and the largest allowed number; by default 0 and ``MOST``.
+        one_of: the allowed words of a ``str``, if they cannot be written as a ``Literal``.
+        some_of: the allowed words of a ``tuple[str, ...]``, which is given with commas.
+        alone: the word of ``some_of`` that cannot be combined with others.
+        kind: what error messages call a word of ``some_of``, such as "shape".
+    """
+    return Option(
+        words=help,
+        default=default,
+        between=between,
+        one_of=one_of,
+        some_of=some_of,
+        alone=alone,
+        kind=kind,
+    )
+
+
+class Options:
+    """Base class of a component's options.  Instances are immutable and hold typed values.
+
+    A subclass inherits the options of its bases, which keep their owners.
+    """
+
+    _owner: ClassVar[str] = ""
+
+    def __init_subclass__(cls, *, owner: str = "") -> None:
+        cls._owner = owner or cls._owner
+
+    def __init__(self, **values: Any) -> None:
+        """Take values by attribute name; the other options get their defaults."""
+        for name, declared in _declarations(type(self)).items():
+            attribute = name.replace("-", "_")
+            vars(self)[attribute] = declared.convert(
+                name, values.pop(attribute, declared.default)
+            )
+        if values:
+            raise TypeError(f"{type(self).__name__} has no option {next(iter(values))!r}")
+
+    @classmethod
+    def of(cls, source: TestSpec | Mapping[str, Any], /, **defaults: Any) -> Self:
+        """The values in a spec or in its ``options``.  Keyword arguments replace declared defaults."""
+        given = source.options if isinstance(source, TestSpec) else source
+        names = _declarations(cls).keys() & given.keys()
+        return cls(**defaults | {name.replace("-", "_"): given[name] for name in names})
+
+    @classmethod
+    def declarations(cls) -> dict[str, Option]:
+        """The options by their names on the command line, for a module's ``OPTIONS`` table."""
+        return dict(_declarations(cls))
+
+    @classmethod
+    def named(cls, **values: Scalar) -> dict[str, Scalar]:
+        """Values by their names on the command line, for the ``options`` of a new spec."""
+        cls(**values)
+        return {name.replace("_", "-"): value for name, value in values.items()}
+
+    def __setattr__(self, name: str, value: Any) -> None:
+        raise AttributeError(f"{type(self).__name__} is immutable")
+
+    def __eq__(self, other: object) -> bool:
+        return type(other) is type(self) and vars(other) == vars(self)
+
+    def __hash__(self) -> int:
+        return hash(tuple(vars(self).items()))
+
+    def __repr__(self) -> str:
+        values = ", ".join(f"{name}={value!r}" for name, value in vars(self).items())
+        return f"{type(self).__name__}({values})"
+
+
+@cache
+def _declarations(options: type[Options]) -> Mapping[str, Option]:
+    annotations = get_type_hints(options)
+    return {
+        attribute.replace("_", "-"): _with_type(
+            declared, annotations[attribute], vars(base)["_owner"]
+        )
+        for base in reversed(options.__mro__)
+        for attribute, declared in vars(base).items()
+        if isinstance(declared, Option)
+    }
+
+
+def _with_type(declared: Option, annotation: Any, owner: str) -> Option:
+    """Complete a declaration from its annotation.  A value with several types is used as given."""
+    if get_origin(annotation) in (Union, UnionType):
+        first, *others = (each for each in get_args(annotation) if each is not NoneType)
+        annotation = None if others else first
+    changes: dict[str, Any] = {"type": get_origin(annotation) or annotation, "owner": owner}
+    if changes["type"] is Literal:
+        changes |= {"type": str, "one_of": get_args(annotation)}
+    elif changes["type"] is tuple and get_origin(word := get_args(annotation)[0]) is Literal:
+        changes["some_of"] = get_args(word)
+    elif annotation is bool:
+        changes["one_of"] = ("true", "false")
+    elif annotation in (int, float):
+        changes |= {"whole": annotation is int, "between": declared.between or (0, MOST)}
+    elif changes["type"] not in (str, tuple, None):
+        raise TypeError(f"an option cannot have the type {annotation}")
+    return msgspec.structs.replace(declared, **changes)
