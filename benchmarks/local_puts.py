@@ -32,7 +32,6 @@ from pathlib import Path
 
 import msgspec
 
-from splitbrain import catalog as catalogs
 from splitbrain.contracts.journal import NullJournal
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import RunningSystem
@@ -40,6 +39,7 @@ from splitbrain.contracts.testbed import RunInfo, Testbed
 from splitbrain.env import Pacer
 from splitbrain.env.random import Random
 from splitbrain.env.real import RealPacer
+from splitbrain.runner import catalog as catalogs
 
 SOURCE = Path(__file__).parent / "count_syncs.c"
 CAPACITY = 1_000_000

@@ -13,7 +13,6 @@ from typing import Any
 
 import msgspec
 
-from splitbrain import catalog as catalogs
 from splitbrain.cluster.client.options import ClientOptions
 from splitbrain.cluster.client.raw import RawClient, RawOptions
 from splitbrain.cluster.client.region_client import RegionClient
@@ -27,6 +26,7 @@ from splitbrain.contracts.testbed import Node, RunInfo, Testbed
 from splitbrain.env.random import Random
 from splitbrain.env.real import RealPacer
 from splitbrain.errors import Definite, Undetermined
+from splitbrain.runner import catalog as catalogs
 from splitbrain.systems.minitikv.node_roles import MEMBERS
 from splitbrain.systems.minitikv.running import NodePlan, RunningMinitikv, start_nodes
 

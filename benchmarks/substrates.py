@@ -28,7 +28,6 @@ import time
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from splitbrain import catalog as catalogs
 from splitbrain.contracts.fault import Fault
 from splitbrain.contracts.journal import NullJournal
 from splitbrain.contracts.spec import TestSpec
@@ -36,6 +35,7 @@ from splitbrain.contracts.testbed import Program, RunInfo, Substrate, Testbed
 from splitbrain.env.random import Random
 from splitbrain.errors import SplitbrainError
 from splitbrain.harness.setup import LoopPacer
+from splitbrain.runner import catalog as catalogs
 
 NODES = ("n1", "n2", "n3", "n4", "n5")
 LINKS = tuple((i, j) for i in NODES for j in NODES if i != j)

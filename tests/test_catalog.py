@@ -7,7 +7,6 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from splitbrain import catalog as catalogs
 from splitbrain.commands.draws import with_draws
 from splitbrain.commands.judge import expectation
 from splitbrain.contracts.fault import Fault, Limit
@@ -15,6 +14,7 @@ from splitbrain.contracts.option import FIRST
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.workload import Workload
 from splitbrain.errors import PluginError, RequestError, Unsupported
+from splitbrain.runner import catalog as catalogs
 
 CATALOG = catalogs.builtin()
 

@@ -273,7 +273,7 @@ def test_lists_are_whole_in_words_and_in_json() -> None:
 
 
 def test_the_command_to_run_again_gives_the_same_spec(tmp_path: Path) -> None:
-    from splitbrain import catalog as catalogs
+    from splitbrain.runner import catalog as catalogs
 
     catalog = catalogs.builtin()
     schedule = tuple(

@@ -100,9 +100,9 @@ def main() -> None:
 @JSON
 def run(as_json: bool, store: Path, test_count: int, dry_run: bool, **settings: Any) -> None:
     """Run WORKLOAD against a system while faults are injected, and judge what happened."""
-    from splitbrain import catalog as catalogs
     from splitbrain.commands.draws import with_draws
     from splitbrain.commands.specify import faults_of, make_spec
+    from splitbrain.runner import catalog as catalogs
 
     catalog = catalogs.load(settings["load"], catalogs.builtin())
     if dry_run:
@@ -357,10 +357,10 @@ def _json_value(text: str | None) -> Any:
 @LOAD
 def report(run_directory: Path, output: Path | None, load: tuple[str, ...]) -> None:
     """Write the HTML report of a run again, with its stored verdict."""
-    from splitbrain import catalog as catalogs
     from splitbrain.commands.judge import judge_run
     from splitbrain.commands.report import write_run_report
     from splitbrain.results.runs import is_run, read_run
+    from splitbrain.runner import catalog as catalogs
 
     catalog = catalogs.load(load, catalogs.builtin())
     if not is_run(run_directory):
@@ -386,9 +386,9 @@ def report(run_directory: Path, output: Path | None, load: tuple[str, ...]) -> N
 @STORE
 def demo(seconds: float, seed: int, on: str, store: Path) -> None:
     """A correct cluster under faults, then one with a seeded bug: two verdicts, two reports."""
-    from splitbrain import catalog as catalogs
     from splitbrain.commands.demo import demo_parts, run_demo
     from splitbrain.live import LiveLine
+    from splitbrain.runner import catalog as catalogs
 
     live = LiveLine(sys.stderr)
 
@@ -426,8 +426,8 @@ def list_(kind: str, directory: Path | None, as_json: bool, load: tuple[str, ...
     The kinds: workloads, nemeses, checkers, models, systems, substrates, bugs, options, failpoints,
     places, moments, drills, experiments.
     """
-    from splitbrain import catalog as catalogs
     from splitbrain.commands.listing import BUG_FIELDS, FIELDS, listing
+    from splitbrain.runner import catalog as catalogs
 
     catalog = catalogs.load(load, catalogs.builtin())
     rows = listing(kind, catalog)
@@ -454,8 +454,8 @@ def list_(kind: str, directory: Path | None, as_json: bool, load: tuple[str, ...
 @main.command()
 def doctor() -> None:
     """Show what this machine supports, and how to get the rest."""
-    from splitbrain import catalog as catalogs
     from splitbrain.commands.doctor import diagnose
+    from splitbrain.runner import catalog as catalogs
 
     rows = diagnose(catalogs.builtin())
     width = max(len(row[0]) for row in rows)

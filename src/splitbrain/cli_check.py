@@ -18,14 +18,14 @@ from typing import Any, Final
 
 import msgspec
 
-from splitbrain import catalog as catalogs
-from splitbrain.catalog import Catalog
 from splitbrain.checkers.verdict import VALID
 from splitbrain.commands.check import check_path
 from splitbrain.commands.check_options import CheckOptions
 from splitbrain.commands.judge import EXIT_CODES
 from splitbrain.errors import HostError
 from splitbrain.printing import checked_row, error_row, explain
+from splitbrain.runner import catalog as catalogs
+from splitbrain.runner.catalog import Catalog
 
 _ALONE_S: Final = 1.0
 """Processor time after which other processes are started."""

@@ -23,10 +23,10 @@ from splitbrain.printing import JSON, LOAD, POSITIVE, STORE, leave, setting_opti
 from splitbrain.results.text import plural
 
 if TYPE_CHECKING:
-    from splitbrain.catalog import Catalog
     from splitbrain.commands.hunt.execution import Figures, HuntResult, Request
     from splitbrain.commands.hunt.findings import Knowledge
     from splitbrain.results.hunts import Finding, HuntOutput, PlaceCoverage, Shrunk, Trial
+    from splitbrain.runner.catalog import Catalog
 
 _DEFAULT_DIRECTORY = Path("store", "hunt")
 _EXCLUDED_SETTINGS = ("workload", "seed", "faults", "skip_unsupported", "operations", "load")

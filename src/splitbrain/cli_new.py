@@ -27,8 +27,8 @@ def system(name: str, endpoints: bool, sql: bool) -> None:
 
     Both work at once, with a small server that comes with splitbrain; put yours in its place.
     """
-    from splitbrain import catalog as catalogs
     from splitbrain.commands.new import write_system
+    from splitbrain.runner import catalog as catalogs
 
     files = write_system(name, Path(), catalogs.builtin(), endpoints=endpoints, sql=sql)
     width = len(str(files.test))

@@ -15,11 +15,11 @@ from typing import Any
 import msgspec
 import pytest
 
-from splitbrain import catalog
 from splitbrain.checkers.budget import Budget
 from splitbrain.errors import BadOperation
 from splitbrain.history.history import History
 from splitbrain.history.op import Op
+from splitbrain.runner import catalog
 
 MODELS = catalog.builtin().models
 FINAL = {"final?": True}

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from splitbrain import catalog
+from splitbrain.runner import catalog
 
 MODELS = '''
 import splitbrain

@@ -11,8 +11,8 @@ from typing import Any
 
 import pytest
 
-from splitbrain.catalog import builtin
 from splitbrain.commands.check import CheckOptions, check_path
+from splitbrain.runner.catalog import builtin
 
 Event = dict[str, Any]
 

@@ -11,9 +11,9 @@ from typing import Any
 import msgspec
 import pytest
 
-from splitbrain import catalog as catalogs
 from splitbrain.commands.demo import Part, demo_parts, run_demo
 from splitbrain.contracts.spec import TestSpec
+from splitbrain.runner import catalog as catalogs
 
 
 def part(expect: str, **changes: Any) -> Part:

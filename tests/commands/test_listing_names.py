@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from splitbrain import catalog
 from splitbrain.commands.listing import listing
+from splitbrain.runner import catalog
 
 
 def test_product_names_keep_their_capitals() -> None:

@@ -4,11 +4,11 @@ import shutil
 
 import pytest
 
-from splitbrain import catalog as catalogs
 from splitbrain.commands.replay import replay
 from splitbrain.commands.run import run_spec
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import RequestError
+from splitbrain.runner import catalog as catalogs
 
 CATALOG = catalogs.builtin()
 

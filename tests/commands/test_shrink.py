@@ -7,7 +7,6 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from splitbrain import catalog as catalogs
 from splitbrain.checkers.verdict import Anomaly, Result
 from splitbrain.commands import shrink_nodes
 from splitbrain.commands.memory_run import run_in_memory
@@ -21,6 +20,7 @@ from splitbrain.contracts.spec import ScheduledFault, ScriptedOperation, TestSpe
 from splitbrain.history.history import History
 from splitbrain.history.op import NEMESIS, Op
 from splitbrain.results.runs import read_run
+from splitbrain.runner import catalog as catalogs
 
 
 @given(st.sets(st.integers(0, 60), min_size=1, max_size=6), st.integers(61, 200))

@@ -7,7 +7,6 @@ from types import SimpleNamespace
 import pytest
 from click.testing import CliRunner
 
-from splitbrain.catalog import builtin, resolve
 from splitbrain.checkers.phases import phase_marks
 from splitbrain.cli import main
 from splitbrain.commands.run import run_resolved
@@ -18,6 +17,7 @@ from splitbrain.harness.driver import MemoryRecorder
 from splitbrain.history.jsonl import JsonlWriter
 from splitbrain.history.op import Op
 from splitbrain.results.runs import read_run
+from splitbrain.runner.catalog import builtin, resolve
 
 
 def test_a_simulation_ends_at_the_first_violation_each_time_at_the_same_moment(tmp_path):

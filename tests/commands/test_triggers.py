@@ -10,11 +10,11 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from splitbrain.catalog import builtin
 from splitbrain.commands import triggers
 from splitbrain.commands.check import CheckOptions, check_path
 from splitbrain.commands.run import Finished, run_spec
 from splitbrain.contracts.spec import ScheduledFault, TestSpec
+from splitbrain.runner.catalog import builtin
 
 SECOND = 1_000_000_000
 SPEC = TestSpec(

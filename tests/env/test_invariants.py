@@ -3,7 +3,6 @@
 import msgspec
 import pytest
 
-from splitbrain import catalog as catalogs
 from splitbrain.checkers.kind_order import PROTOCOL
 from splitbrain.cluster.mvcc import invariants as mvcc
 from splitbrain.cluster.pd import invariants as pd
@@ -18,6 +17,7 @@ from splitbrain.commands.memory_run import run_in_memory
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.env.invariants import Agreement, Condition, Frontier, Privilege, Succession
 from splitbrain.env.places import Visits, watch
+from splitbrain.runner import catalog as catalogs
 
 
 @pytest.mark.parametrize("bugs", [(), ("no-conflict-truncate",)])

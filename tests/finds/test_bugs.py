@@ -12,12 +12,12 @@ import msgspec
 import pytest
 from click.testing import CliRunner
 
-from splitbrain.catalog import builtin, resolve
 from splitbrain.checkers.invariants import NODE_INVARIANTS
 from splitbrain.cli import main
 from splitbrain.commands.listing import bug_command
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import Bug
+from splitbrain.runner.catalog import builtin, resolve
 from splitbrain.systems.minitikv.bugs import BUGS
 
 Hunt = Callable[..., Any]

@@ -14,10 +14,10 @@ from typing import Any
 import msgspec
 import pytest
 
-from splitbrain import catalog as catalogs
 from splitbrain.cluster.config import StoreConfig
 from splitbrain.contracts.fault import Fault
 from splitbrain.contracts.spec import TestSpec
+from splitbrain.runner import catalog as catalogs
 from splitbrain.systems.minitikv.bugs import SCHEDULES
 
 CATALOG = catalogs.builtin()

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from splitbrain import catalog as catalogs
 from splitbrain.contracts.spec import TestSpec
+from splitbrain.runner import catalog as catalogs
 
 CATALOG = catalogs.builtin()
 Trial = Callable[[TestSpec, str], Any]

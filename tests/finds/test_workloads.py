@@ -12,8 +12,8 @@ from typing import Any
 import msgspec
 import pytest
 
-from splitbrain import catalog as catalogs
 from splitbrain.contracts.spec import TestSpec
+from splitbrain.runner import catalog as catalogs
 from splitbrain.systems.minitikv.bugs import BUGS
 
 CATALOG = catalogs.builtin()

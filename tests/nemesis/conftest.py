@@ -13,7 +13,6 @@ from typing import Any
 import msgspec
 import pytest
 
-from splitbrain import catalog
 from splitbrain.checkers.verdict import Result
 from splitbrain.commands.judge import judge_run
 from splitbrain.contracts.fault import Fault
@@ -30,6 +29,7 @@ from splitbrain.history.op import NEMESIS, Op
 from splitbrain.nemesis.base import Draft
 from splitbrain.nemesis.packages import make_packages
 from splitbrain.results.runs import read_run
+from splitbrain.runner import catalog
 from splitbrain.substrates.local import LocalSubstrate
 from splitbrain.substrates.sim import SimSubstrate
 from splitbrain.systems.minitikv import Minitikv

@@ -10,7 +10,6 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from splitbrain import catalog
 from splitbrain.checkers.transactions.evidence import Footprint
 from splitbrain.cluster.mvcc.codec import decode_key, encode_key
 from splitbrain.contracts.spec import ScheduledFault, TestSpec
@@ -22,6 +21,7 @@ from splitbrain.nemesis.bundled import descriptions, families
 from splitbrain.nemesis.faults.regions import key_between
 from splitbrain.nemesis.faults.stores import StoreFamily
 from splitbrain.nemesis.packages import make_packages
+from splitbrain.runner import catalog
 
 from .conftest import NODES, Deaf, Stand, effects, on
 

@@ -7,12 +7,12 @@ from typing import Any
 import msgspec
 import pytest
 
-from splitbrain import catalog
 from splitbrain.cluster.client.failpoints import STEPS as ALL_STEPS
 from splitbrain.contracts.spec import ScheduledFault, TestSpec
 from splitbrain.errors import Unsupported
 from splitbrain.history.history import History
 from splitbrain.nemesis.packages import make_packages
+from splitbrain.runner import catalog
 
 from .conftest import Deaf, Stand, effects, on, run_small_cluster
 

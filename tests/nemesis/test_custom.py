@@ -11,7 +11,6 @@ import msgspec
 import pytest
 
 import splitbrain
-from splitbrain import catalog
 from splitbrain.checkers.bands import fault_bands
 from splitbrain.commands.run import run_spec
 from splitbrain.commands.schedule import find_schedule
@@ -21,6 +20,7 @@ from splitbrain.errors import HarnessError, PluginError, UnknownName
 from splitbrain.nemesis.faults.nodes import NodeFamily
 from splitbrain.nemesis.packages import make_packages
 from splitbrain.results.runs import read_run
+from splitbrain.runner import catalog
 from splitbrain.systems.minitikv import Minitikv
 
 from .conftest import Stand, effects

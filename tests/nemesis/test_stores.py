@@ -5,11 +5,11 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from splitbrain import catalog
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import RequestError, Unsupported
 from splitbrain.nemesis import cluster_view
 from splitbrain.nemesis.packages import make_packages
+from splitbrain.runner import catalog
 from splitbrain.systems.minitikv.node_roles import MEMBERS
 
 from .conftest import Deaf, Stand, effects, on

@@ -11,7 +11,6 @@ from click.testing import CliRunner
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from splitbrain import catalog as catalogs
 from splitbrain.checkers.bands import fault_bands, overlap
 from splitbrain.cli import main
 from splitbrain.commands.draws import with_draws
@@ -23,6 +22,7 @@ from splitbrain.history.history import History
 from splitbrain.history.op import Op
 from splitbrain.nemesis.rotation import Overrides
 from splitbrain.nemesis.waves import WAVE_SIZE, waves
+from splitbrain.runner import catalog as catalogs
 
 from .conftest import MOVES, ToyFamily, nemesis_operations, operations
 

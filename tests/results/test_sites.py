@@ -6,7 +6,6 @@ from pathlib import Path
 
 import msgspec
 
-from splitbrain.catalog import builtin
 from splitbrain.checkers.verdict import Result
 from splitbrain.commands.check import CheckOptions, check_path
 from splitbrain.contracts.spec import TestSpec
@@ -22,6 +21,7 @@ from splitbrain.results.sites import (
     regions_of,
     sites_of,
 )
+from splitbrain.runner.catalog import builtin
 
 SPEC = TestSpec(
     workload="append",

@@ -16,7 +16,6 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from splitbrain.catalog import builtin
 from splitbrain.commands.check import CheckOptions, check_path
 from splitbrain.commands.run import run_spec
 from splitbrain.contracts.spec import TestSpec
@@ -26,6 +25,7 @@ from splitbrain.results.run_result import RunResult
 from splitbrain.results.runs import at_work, create_run, write_result
 from splitbrain.results.store_index import StoreEntry, StoreIndex, walk
 from splitbrain.results.store_index.query import BadQuery, parse
+from splitbrain.runner.catalog import builtin
 
 WORDS = ("stale", "read", "of", "key", "lost", "write", "7", "17")
 SPECS = {

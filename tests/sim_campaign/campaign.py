@@ -144,8 +144,8 @@ def _ballast(megabytes: int) -> list[Any]:
 
 
 def _main(request: Request) -> None:
-    from splitbrain import catalog as catalogs
     from splitbrain.contracts.spec import TestSpec
+    from splitbrain.runner import catalog as catalogs
 
     catalog = catalogs.load(request.load, catalogs.builtin())
     for seed in request.seeds:

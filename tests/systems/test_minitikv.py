@@ -6,11 +6,11 @@ from collections import Counter
 
 import pytest
 
-from splitbrain import catalog
 from splitbrain.cluster.client.raw import RawClient
 from splitbrain.cluster.client.txn import Transaction
 from splitbrain.commands.memory_run import run_in_memory
 from splitbrain.contracts.spec import TestSpec
+from splitbrain.runner import catalog
 from splitbrain.systems.minitikv.system import Minitikv
 
 

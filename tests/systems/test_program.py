@@ -23,7 +23,6 @@ from splitbrain import (
     ProgramSystem,
     TestSpec,
     Undetermined,
-    catalog,
     kv_ops,
 )
 from splitbrain.contracts.fault import Fault
@@ -31,6 +30,7 @@ from splitbrain.contracts.spec import ScheduledFault
 from splitbrain.env.random import Random
 from splitbrain.errors import NodeFailed, RequestError, Unsupported
 from splitbrain.harness.workers import ClientWorker
+from splitbrain.runner import catalog
 from splitbrain.substrates.local import LocalSubstrate
 from splitbrain.substrates.real import testbed as real_testbed
 from splitbrain.systems.versioned import OTHER_VERSION, Versioned
@@ -353,7 +353,7 @@ def test_links_that_no_program_has_dialled_are_known(tmp_path: Path) -> None:
 def test_faults_that_need_a_control_socket_are_refused_before_the_start() -> None:
     names = catalog.builtin()
     tables = {**names.systems, "store": Store}
-    names = splitbrain.catalog.msgspec.structs.replace(names, systems=tables)
+    names = splitbrain.runner.catalog.msgspec.structs.replace(names, systems=tables)
     spec = TestSpec(workload="register", system="store", nemesis=("partition", "clock"))
     with pytest.raises(Unsupported, match=r"'clock' on store.*leave it out"):
         catalog.resolve(spec, names)

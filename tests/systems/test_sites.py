@@ -8,11 +8,11 @@ from typing import Any
 import msgspec
 import pytest
 
-from splitbrain import catalog as catalogs
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.topology import site_of
 from splitbrain.errors import RequestError, Unsupported
 from splitbrain.history.history import History
+from splitbrain.runner import catalog as catalogs
 from splitbrain.systems.minitikv import Minitikv
 from tests.runs import record_run
 

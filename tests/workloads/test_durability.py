@@ -7,7 +7,6 @@ import random
 import msgspec
 import pytest
 
-from splitbrain import catalog as catalogs
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.durability.data_types import Balance, KeyHistory, Register, Write
 from splitbrain.checkers.isolation.checker import ListAppendChecker, RwRegisterChecker
@@ -18,6 +17,7 @@ from splitbrain.contracts.system import System
 from splitbrain.errors import Definite
 from splitbrain.history.history import History
 from splitbrain.history.op import Op
+from splitbrain.runner import catalog as catalogs
 
 SECONDS = 3.0
 

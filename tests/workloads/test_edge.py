@@ -8,7 +8,6 @@ from typing import Any
 import msgspec
 import pytest
 
-from splitbrain import catalog as catalogs
 from splitbrain.checkers.verdict import Result
 from splitbrain.cluster.edge.core import Answer, Batch
 from splitbrain.cluster.edge.deliver import Keys, deliver, number_key
@@ -16,6 +15,7 @@ from splitbrain.commands.judge import judge_run
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import Definite
 from splitbrain.history.history import History
+from splitbrain.runner import catalog as catalogs
 from splitbrain.workloads.edge import edge
 from tests.runs import record_run
 

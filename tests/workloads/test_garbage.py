@@ -8,7 +8,6 @@ from typing import Any
 import msgspec
 import pytest
 
-from splitbrain.catalog import builtin
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.transactions.evidence import Footprint
 from splitbrain.commands.judge import judge_history
@@ -17,6 +16,7 @@ from splitbrain.errors import Definite, Undecodable
 from splitbrain.harness.workers import NEVER_NS, ClientWorker
 from splitbrain.history.history import History
 from splitbrain.history.op import Op
+from splitbrain.runner.catalog import builtin
 from splitbrain.systems.minitikv.sessions import KvSession
 from splitbrain.workloads.kv_client import KvClient
 from splitbrain.workloads.set import SetClient

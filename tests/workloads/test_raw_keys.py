@@ -10,7 +10,6 @@ from typing import Any
 import msgspec
 import pytest
 
-from splitbrain.catalog import builtin
 from splitbrain.checkers.budget import Budget
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.workload import Workload
@@ -19,6 +18,7 @@ from splitbrain.errors import Definite, HarnessError, RequestError, Undetermined
 from splitbrain.harness.generator import clients, limit, perfect_info, simulate
 from splitbrain.history.history import History
 from splitbrain.history.op import Op
+from splitbrain.runner.catalog import builtin
 from splitbrain.workloads.compare_and_swap import change
 from splitbrain.workloads.final_reads import FinalReadsByAll
 from splitbrain.workloads.keys import FinalReads

@@ -7,7 +7,6 @@ import itertools
 import msgspec
 import pytest
 
-from splitbrain.catalog import builtin, resolve
 from splitbrain.cluster.raft.core import Raft
 from splitbrain.cluster.raft.types import MessageKind, Role
 from splitbrain.cluster.storage.commands import DONE
@@ -17,6 +16,7 @@ from splitbrain.commands.trial import run_trial
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import RequestError, Unsupported
 from splitbrain.harness.generator import invocations
+from splitbrain.runner.catalog import builtin, resolve
 from splitbrain.systems.minitikv.system import Minitikv
 from splitbrain.workloads.replicas import FinalComparison
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from splitbrain.catalog import Parts
 from splitbrain.checkers.verdict import Result
 from splitbrain.contracts.system import explanation_of
 from splitbrain.results.anomalies import findings, pick
@@ -10,6 +9,7 @@ from splitbrain.results.bands import bands_of
 from splitbrain.results.report.leaders import leader_terms
 from splitbrain.results.runs import StoredRun
 from splitbrain.results.text import clock
+from splitbrain.runner.catalog import Parts
 
 
 def cause_of(run: StoredRun, result: Result, parts: Parts) -> str:

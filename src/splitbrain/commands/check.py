@@ -11,7 +11,6 @@ from typing import Any, Final
 
 import msgspec
 
-from splitbrain.catalog import Catalog, parts_of
 from splitbrain.checkers.budget import Budget, BudgetExhausted
 from splitbrain.checkers.file_models.base import FileModel
 from splitbrain.checkers.isolation.appends import NoTransactions
@@ -51,6 +50,7 @@ from splitbrain.results.run_result import (
 )
 from splitbrain.results.runs import StoredRun, is_run, read_run, read_spec, write_result
 from splitbrain.results.verdict_text import verdict_sentence
+from splitbrain.runner.catalog import Catalog, parts_of
 
 _BUDGET_S: Final = 60.0
 _READS: Final = ("read", "get")

@@ -8,11 +8,11 @@ from typing import Any, Final
 
 import msgspec
 
-from splitbrain.catalog import Catalog, Parts, parts_of
 from splitbrain.checkers.isolation.levels import level_of, strongest
 from splitbrain.checkers.linearizable.checker import LinearizableChecker
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import RequestError, UnknownName
+from splitbrain.runner.catalog import Catalog, Parts, parts_of
 
 _MODEL_OPTIONS: Final = (
     "initial", "nil_reads", "engine", "linearizable", "level", "versions", "witness", "order",

@@ -13,11 +13,11 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.catalog import Catalog
 from splitbrain.checkers.verdict import Verdict
 from splitbrain.commands.judge import worst_exit
 from splitbrain.commands.run import Finished, run_spec
 from splitbrain.contracts.spec import ScheduledFault, TestSpec
+from splitbrain.runner.catalog import Catalog
 
 
 class Part(msgspec.Struct, frozen=True, kw_only=True):

@@ -10,11 +10,11 @@ import shutil
 from collections.abc import Callable, Mapping, Sequence
 
 import splitbrain
-from splitbrain.catalog import Catalog, abilities, make_system
 from splitbrain.contracts.fault import Fault
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.testbed import Substrate
 from splitbrain.errors import NotInstalled, RequestError, SplitbrainError
+from splitbrain.runner.catalog import Catalog, abilities, make_system
 
 Row = tuple[str, str, str]
 

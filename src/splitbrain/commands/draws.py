@@ -12,13 +12,6 @@ from collections.abc import Mapping
 
 import msgspec
 
-from splitbrain.catalog import (
-    Catalog,
-    inside_model,
-    make_system,
-    make_workload,
-    nodes_for_clients,
-)
 from splitbrain.contracts.choices import Choices
 from splitbrain.contracts.spec import Scalar, TestSpec
 from splitbrain.contracts.system import System
@@ -27,6 +20,13 @@ from splitbrain.errors import Unsupported
 from splitbrain.nemesis import described
 from splitbrain.nemesis.requirements import refuse_missing
 from splitbrain.nemesis.rotation import OVERLAPPING
+from splitbrain.runner.catalog import (
+    Catalog,
+    inside_model,
+    make_system,
+    make_workload,
+    nodes_for_clients,
+)
 
 _SAMPLE_SIZE = 2
 """How many of the further faults are added; with more, a minute would be too short to prove each."""

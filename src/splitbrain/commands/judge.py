@@ -15,7 +15,6 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.catalog import Catalog, Parts
 from splitbrain.checkers.budget import Budget, BudgetExhausted
 from splitbrain.checkers.compose import compose
 from splitbrain.checkers.durability.checker import DURABILITY
@@ -37,6 +36,7 @@ from splitbrain.history.op import NEMESIS
 from splitbrain.nemesis import described, schedulable
 from splitbrain.nemesis.rotation import OVERLAPPING, required_faults
 from splitbrain.results.left_out import left_out_counts
+from splitbrain.runner.catalog import Catalog, Parts
 
 EXIT_CODES: dict[Verdict, int] = {"valid": 0, "invalid": 1, "unknown": 3}
 _WORST_FIRST = (1, 4, 2, 3, 0)

@@ -12,7 +12,6 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.catalog import Catalog, Parts, resolve
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.verdict import Result
 from splitbrain.commands.judge import judge_run
@@ -23,6 +22,7 @@ from splitbrain.harness.driver import run_test
 from splitbrain.history.history import History
 from splitbrain.history.jsonl import decode_history, encode_op
 from splitbrain.history.op import Op
+from splitbrain.runner.catalog import Catalog, Parts, resolve
 
 
 class MemoryRun(msgspec.Struct, frozen=True, kw_only=True):

@@ -9,8 +9,8 @@ from pathlib import Path
 import msgspec
 from jinja2 import Environment, PackageLoader, StrictUndefined
 
-from splitbrain.catalog import Catalog
 from splitbrain.errors import HostError, RequestError
+from splitbrain.runner.catalog import Catalog
 
 _STAND_IN_ADDRESS = "127.0.0.1:8000"
 

@@ -13,8 +13,6 @@ from itertools import zip_longest
 from pathlib import Path
 
 import splitbrain
-from splitbrain import catalog as catalogs
-from splitbrain.catalog import Catalog, parts_of
 from splitbrain.checkers.phases import phase_marks
 from splitbrain.commands.judge import judge_run
 from splitbrain.commands.memory_run import run_in_memory
@@ -25,6 +23,8 @@ from splitbrain.history.history import History
 from splitbrain.history.jsonl import encode_op
 from splitbrain.results.hunts import Difference, ReplayOutput
 from splitbrain.results.runs import StoredRun, is_run, read_run, read_spec
+from splitbrain.runner import catalog as catalogs
+from splitbrain.runner.catalog import Catalog, parts_of
 
 
 class ReplayResult(ReplayOutput, frozen=True, kw_only=True):

@@ -19,7 +19,6 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.catalog import RUN_OPTIONS, Catalog, Parts, resolve
 from splitbrain.checkers.bands import fault_bands, overlap
 from splitbrain.checkers.phases import phase_marks
 from splitbrain.checkers.verdict import INVALID, Result, Verdict
@@ -50,6 +49,7 @@ from splitbrain.results.runs import (
 )
 from splitbrain.results.uncaught import uncaught_exceptions
 from splitbrain.results.verdict_text import verdict_sentence
+from splitbrain.runner.catalog import RUN_OPTIONS, Catalog, Parts, resolve
 
 
 class Abandoned(HarnessError):

@@ -27,7 +27,6 @@ from typing import Any
 import msgspec
 
 import splitbrain
-from splitbrain.catalog import Catalog, abilities, excluded_faults
 from splitbrain.contracts.fault import Fault
 from splitbrain.contracts.spec import LeftOut, ScheduledFault, TestSpec
 from splitbrain.contracts.system import System, fault_model_of
@@ -52,6 +51,7 @@ from splitbrain.nemesis.faults.partition import (
 from splitbrain.nemesis.moments import MOMENT_PARAMETERS, can_strike, moments, names_of
 from splitbrain.nesting import limit_depth, refuse_deep_nesting
 from splitbrain.results.runs import read_spec
+from splitbrain.runner.catalog import Catalog, abilities, excluded_faults
 
 
 class Entry(msgspec.Struct, frozen=True, kw_only=True):

@@ -7,7 +7,6 @@ from pathlib import Path
 
 import msgspec
 
-from splitbrain.catalog import Catalog, make_system, parts_of
 from splitbrain.checkers.verdict import INVALID
 from splitbrain.commands.judge import judge_run
 from splitbrain.commands.memory_run import run_in_memory
@@ -21,6 +20,7 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import HostError, RequestError
 from splitbrain.results.anomalies import findings
 from splitbrain.results.hunts import Shrunk
+from splitbrain.runner.catalog import Catalog, make_system, parts_of
 
 
 class SmallRun(msgspec.Struct, frozen=True, kw_only=True):

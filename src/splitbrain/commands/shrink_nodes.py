@@ -14,7 +14,6 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
-from splitbrain.catalog import Catalog
 from splitbrain.commands.memory_run import MemoryRun
 from splitbrain.commands.run import Abandoned, Finished, run_spec
 from splitbrain.commands.shrink_search import Search
@@ -30,6 +29,7 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import SplitbrainError
 from splitbrain.results.hunts import Shrunk
 from splitbrain.results.runs import point_latest, read_run
+from splitbrain.runner.catalog import Catalog
 
 _BEFORE_NS = 5_000_000_000
 """Faults that ended up to this long before the anomaly may have caused it: a failover takes seconds."""

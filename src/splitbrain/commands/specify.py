@@ -10,12 +10,12 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.catalog import Catalog, further_nodes, inside_model, make_system, resolve
 from splitbrain.contracts.settings import DEFAULTS, SETTINGS
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import System
 from splitbrain.errors import RequestError
 from splitbrain.nemesis.rotation import required_faults
+from splitbrain.runner.catalog import Catalog, further_nodes, inside_model, make_system, resolve
 from splitbrain.systems.endpoints import addresses_in
 
 

@@ -16,7 +16,6 @@ from typing import Any, Final
 
 import msgspec
 
-from splitbrain import catalog as catalogs
 from splitbrain.checkers.linearizable.checker import LinearizableChecker
 from splitbrain.checkers.linearizable.model import Model
 from splitbrain.checkers.linearizable.ongoing import OngoingCheck
@@ -28,6 +27,7 @@ from splitbrain.contracts.workload import Workload
 from splitbrain.errors import RequestError
 from splitbrain.history.growing import GrowingFile
 from splitbrain.history.op import NEMESIS, Op
+from splitbrain.runner import catalog as catalogs
 
 _POLL_S: Final = 0.2
 

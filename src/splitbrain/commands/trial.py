@@ -19,8 +19,6 @@ from typing import Any, Final
 
 import msgspec
 
-from splitbrain import catalog as catalogs
-from splitbrain.catalog import Catalog
 from splitbrain.checkers.verdict import Anomaly, Result, Verdict
 from splitbrain.commands.run import Finished, run_spec
 from splitbrain.commands.specify import make_spec
@@ -30,6 +28,8 @@ from splitbrain.errors import RequestError, UnknownName
 from splitbrain.history.history import History
 from splitbrain.loading import NAME
 from splitbrain.results.runs import read_run
+from splitbrain.runner import catalog as catalogs
+from splitbrain.runner.catalog import Catalog
 
 ARGUMENTS: Final[Mapping[str, Any]] = {
     **{name: setting.default for name, setting in SETTINGS.items() if setting.scope != "run"},

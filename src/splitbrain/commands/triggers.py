@@ -21,7 +21,6 @@ from typing import Final
 
 import msgspec
 
-from splitbrain.catalog import Catalog
 from splitbrain.checkers.budget import BudgetExhausted
 from splitbrain.checkers.phases import phase_marks
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Result, worst
@@ -31,6 +30,7 @@ from splitbrain.results.anomalies import failing_operation, findings, pick
 from splitbrain.results.bands import Application, bands_of
 from splitbrain.results.run_result import TriedFault
 from splitbrain.results.runs import StoredRun
+from splitbrain.runner.catalog import Catalog
 
 _AFTER_S: Final = 0.2
 """A repetition ends this long after the time of the anomaly."""

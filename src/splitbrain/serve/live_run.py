@@ -16,7 +16,6 @@ from typing import Final
 
 import msgspec
 
-from splitbrain import catalog
 from splitbrain.checkers.bands import value_of
 from splitbrain.checkers.invariants import BROKEN
 from splitbrain.commands.stop_on_anomaly import AnomalyWatch, register_of
@@ -30,6 +29,7 @@ from splitbrain.results.report.frame import OUTCOMES
 from splitbrain.results.report.strips import Strip, fault_strip, ms, ticks_s
 from splitbrain.results.runs import read_spec
 from splitbrain.results.text import kind_text
+from splitbrain.runner import catalog
 from splitbrain.serve.live_figures import LiveFigures, Recent
 
 _BLOCKS_MAX: Final = 12

@@ -7,7 +7,6 @@ import contextlib
 from collections.abc import Awaitable, Callable
 from typing import Any
 
-from splitbrain import catalog
 from splitbrain.checkers.transactions.evidence import LockRecord
 from splitbrain.cluster.client.backoff import Policy
 from splitbrain.cluster.client.options import ClientOptions
@@ -20,6 +19,7 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.testbed import Testbed
 from splitbrain.env.random import Random
 from splitbrain.harness.setup import LoopPacer
+from splitbrain.runner import catalog
 from splitbrain.systems.minitikv.records import Records
 from tests.runs import run_info
 

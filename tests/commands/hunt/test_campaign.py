@@ -8,7 +8,6 @@ import re
 import msgspec
 import pytest
 
-from splitbrain import catalog as catalogs
 from splitbrain.cluster.places import PLACES
 from splitbrain.commands.drill.matrix import Catalogs
 from splitbrain.commands.hunt.campaign import write_page
@@ -16,6 +15,7 @@ from splitbrain.commands.hunt.findings import Knowledge, Tally
 from splitbrain.commands.hunt.records import Records
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.results.hunts import Cause, Finding
+from splitbrain.runner import catalog as catalogs
 
 WORLD = TestSpec(workload="register", substrate="sim", seed=4711)
 MISSED = ["raft-candidate-again", "pd-change-skipped"]

@@ -8,7 +8,6 @@ import msgspec
 import pytest
 from click.testing import CliRunner
 
-from splitbrain import catalog as catalogs
 from splitbrain.cli import main
 from splitbrain.commands.hunt.worlds import draw_world
 from splitbrain.commands.memory_run import run_in_memory
@@ -16,6 +15,7 @@ from splitbrain.commands.specify import rerun_command
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import UnknownName
 from splitbrain.nemesis import described
+from splitbrain.runner import catalog as catalogs
 
 CATALOG = catalogs.builtin()
 

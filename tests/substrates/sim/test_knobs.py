@@ -8,10 +8,10 @@ from collections import Counter
 import pytest
 from sim_toys import DEFAULTS, MS, Bench, EchoShell, on_bench
 
-from splitbrain.catalog import builtin, resolve
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.env.random import Random
 from splitbrain.errors import RequestError, Unsupported
+from splitbrain.runner.catalog import builtin, resolve
 from splitbrain.substrates.sim.knobs import KNOBS, Knobs
 
 

@@ -8,12 +8,12 @@ from pathlib import Path
 from types import FrameType
 from typing import Any
 
-from splitbrain.catalog import make_system
 from splitbrain.commands.drill.matrix import Catalogs
 from splitbrain.commands.run import Finished, run_spec
 from splitbrain.commands.signals import take_signals
 from splitbrain.commands.specify import rerun_command
 from splitbrain.contracts.spec import TestSpec
+from splitbrain.runner.catalog import make_system
 
 
 class Stop:

@@ -20,8 +20,6 @@ from typing import Any
 import msgspec
 
 import splitbrain
-from splitbrain import catalog as catalogs
-from splitbrain.catalog import Catalog
 from splitbrain.commands.drill.form import (
     SEEDS_MAX,
     Accept,
@@ -42,6 +40,8 @@ from splitbrain.errors import (
     Unsupported,
 )
 from splitbrain.results.drill.record import Expect
+from splitbrain.runner import catalog as catalogs
+from splitbrain.runner.catalog import Catalog
 
 
 class Scenario(msgspec.Struct, frozen=True, kw_only=True):

@@ -6,7 +6,6 @@ from collections.abc import Sequence
 from pathlib import Path, PurePath
 from urllib.parse import quote
 
-from splitbrain.catalog import Catalog
 from splitbrain.commands.drill.matrix import Catalogs
 from splitbrain.commands.hunt.findings import Knowledge, Tally, by_cause, is_violation
 from splitbrain.commands.hunt.records import Records
@@ -16,6 +15,7 @@ from splitbrain.errors import HostError
 from splitbrain.results.hunt_page import Campaign, ListedFinding, hunt_page
 from splitbrain.results.hunts import Finding, PlaceCoverage
 from splitbrain.results.runs import write_bytes
+from splitbrain.runner.catalog import Catalog
 
 _COMMANDS_MAX = 10
 """So many of the rarest places get the command of a run that reached them."""

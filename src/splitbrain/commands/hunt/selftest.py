@@ -12,12 +12,12 @@ from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from typing import Literal
 
-from splitbrain.catalog import Catalog
 from splitbrain.commands.hunt.execution import HuntResult, Request
 from splitbrain.commands.hunt.findings import HARNESS, Knowledge
 from splitbrain.commands.hunt.records import Records
 from splitbrain.errors import UnknownName
 from splitbrain.results.hunts import Trial
+from splitbrain.runner.catalog import Catalog
 
 SYSTEM = "minitikv"
 

@@ -7,7 +7,6 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.catalog import Catalog, make_system, resolve
 from splitbrain.commands.draws import with_draws
 from splitbrain.commands.hunt.steering import Choice
 from splitbrain.commands.hunt.worlds import draw_world
@@ -15,6 +14,7 @@ from splitbrain.commands.specify import faults_of, make_spec, options_of
 from splitbrain.contracts.settings import SETTINGS
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import RequestError
+from splitbrain.runner.catalog import Catalog, make_system, resolve
 
 _SIMULATED = frozenset({"system", "on", "bugs", "options", "load"})
 """Settings that a simulated hunt accepts: its worlds draw all others."""

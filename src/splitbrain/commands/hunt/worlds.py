@@ -10,7 +10,6 @@ from collections.abc import Iterator, Mapping, Sequence
 
 import msgspec
 
-from splitbrain.catalog import Catalog, further_nodes, make_system, make_workload
 from splitbrain.commands.draws import possible_faults
 from splitbrain.commands.specify import with_checks
 from splitbrain.contracts.choices import Choices
@@ -22,6 +21,7 @@ from splitbrain.errors import RequestError, UnknownName, Unsupported
 from splitbrain.nemesis import described
 from splitbrain.nemesis.bundled import HAND_OVER
 from splitbrain.nemesis.moments import moments
+from splitbrain.runner.catalog import Catalog, further_nodes, make_system, make_workload
 from splitbrain.substrates.sim.knobs import drawn_world
 
 _WORKLOADS: Mapping[str, int] = {
