@@ -11,7 +11,7 @@ from types import ModuleType
 
 import pytest
 
-from splitbrain.loading import load_module
+from splitbrain.runner.plugins import load_module
 
 BENCHMARK = Path(__file__).parents[2] / "benchmarks" / "local_puts.py"
 

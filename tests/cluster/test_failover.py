@@ -13,7 +13,7 @@ import pytest
 
 from splitbrain.history.history import History
 from splitbrain.history.op import NEMESIS, Op
-from splitbrain.loading import load_module
+from splitbrain.runner.plugins import load_module
 
 T_S = 1.0
 

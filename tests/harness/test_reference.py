@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from splitbrain.harness import generator
-from splitbrain.loading import load_module
+from splitbrain.runner.plugins import load_module
 
 DOCS = Path(__file__).parents[2] / "docs"
 

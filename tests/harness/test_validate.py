@@ -18,7 +18,7 @@ from splitbrain.harness.validate import (
 )
 from splitbrain.harness.workers import ClientWorker
 from splitbrain.history.op import NEMESIS, Op
-from splitbrain.loading import load_module
+from splitbrain.runner.plugins import load_module
 
 READ = Op(index=4, time_ns=5, process=3, type="invoke", f="read", key="k")
 START = Op(

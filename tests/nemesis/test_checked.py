@@ -14,7 +14,6 @@ from hypothesis import strategies as st
 from splitbrain.contracts.fault import Proof
 from splitbrain.env.random import Random
 from splitbrain.errors import HarnessError
-from splitbrain.loading import load_module
 from splitbrain.nemesis import described, schedulable
 from splitbrain.nemesis.base import Act
 from splitbrain.nemesis.checked import (
@@ -24,6 +23,7 @@ from splitbrain.nemesis.checked import (
     outcome_problems,
 )
 from splitbrain.nemesis.packages import make_packages
+from splitbrain.runner.plugins import load_module
 
 from .conftest import NODES, Stand
 

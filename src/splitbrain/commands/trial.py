@@ -26,10 +26,10 @@ from splitbrain.contracts.settings import SETTINGS, NonEmptyStr, StrTuple
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import RequestError, UnknownName
 from splitbrain.history.history import History
-from splitbrain.loading import NAME
 from splitbrain.results.runs import read_run
 from splitbrain.runner import catalog as catalogs
 from splitbrain.runner.catalog import Catalog
+from splitbrain.runner.plugins import NAME
 
 ARGUMENTS: Final[Mapping[str, Any]] = {
     **{name: setting.default for name, setting in SETTINGS.items() if setting.scope != "run"},

@@ -51,7 +51,7 @@ from splitbrain.errors import (
     UnknownName,
     Unsupported,
 )
-from splitbrain.loading import NAME, definition_line, error_line, load_module
+from splitbrain.runner.plugins import NAME, definition_line, error_line, load_module
 
 T = TypeVar("T")
 Factory = Callable[..., Any]

@@ -20,7 +20,7 @@ import msgspec
 import splitbrain
 from splitbrain.commands.worker_process import WorkerProcess, requests_of
 from splitbrain.errors import PluginError, is_user_file
-from splitbrain.loading import load_module
+from splitbrain.runner.plugins import load_module
 
 _PACKAGE: Final = Path(splitbrain.__file__).parent
 
