@@ -20,11 +20,11 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from splitbrain.commands.run import run_spec
 from splitbrain.contracts.spec import ScheduledFault, TestSpec
 from splitbrain.history.history import History
 from splitbrain.results.runs import read_run
 from splitbrain.runner import catalog as catalogs
+from splitbrain.runner.run import run_spec
 
 SECOND = 1_000_000_000
 FIRST_S, PERIOD_S, DOWN_S = 6.0, 8.0, 4.0

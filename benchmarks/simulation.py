@@ -21,13 +21,13 @@ from pathlib import Path
 
 import msgspec
 
-from splitbrain.commands.run import run_spec
 from splitbrain.contracts.journal import NullJournal
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.testbed import RunInfo
 from splitbrain.env.random import Random
 from splitbrain.harness.driver import MemoryRecorder, run_test
 from splitbrain.runner import catalog as catalogs
+from splitbrain.runner.run import run_spec
 
 CATALOG = catalogs.builtin()
 

@@ -15,10 +15,10 @@ import argparse
 import tempfile
 from pathlib import Path
 
-from splitbrain.commands.run import run_spec
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.results.runs import read_run
 from splitbrain.runner import catalog as catalogs
+from splitbrain.runner.run import run_spec
 
 MODES = ("leader", "follower", "closest", "stale")
 

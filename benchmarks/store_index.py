@@ -22,11 +22,11 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.commands.run import run_spec
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.results.runs import read_spec, write_bytes
 from splitbrain.results.store_index import SearchPage, StoreIndex
 from splitbrain.runner.catalog import builtin
+from splitbrain.runner.run import run_spec
 
 SPECS = (
     TestSpec(workload="register", substrate="sim", time_limit_s=20),

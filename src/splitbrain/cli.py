@@ -120,7 +120,7 @@ def run(as_json: bool, store: Path, test_count: int, dry_run: bool, **settings: 
         return
     if not as_json:
         announce(test.spec, test.outside)
-    from splitbrain.commands.run import run_resolved
+    from splitbrain.runner.run import run_resolved
 
     run_test = partial(
         run_resolved,
@@ -151,8 +151,8 @@ def _run_all(
 ) -> NoReturn:
     """Run the test with ``count`` successive seeds; an error in one run does not stop the others."""
     from splitbrain.commands.judge import worst_exit
-    from splitbrain.commands.run import Abandoned
     from splitbrain.live import LiveLine
+    from splitbrain.runner.run import Abandoned
 
     codes, rows = [], []
     for seed in range(first_test.spec.seed, first_test.spec.seed + count):

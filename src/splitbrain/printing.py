@@ -33,7 +33,7 @@ from splitbrain.unforeseen import tell_unforeseen
 
 if TYPE_CHECKING:
     from splitbrain.commands.check import Checked
-    from splitbrain.commands.run import Finished
+    from splitbrain.runner.run import Finished
 
 STORE = click.option(
     "--store",

@@ -211,9 +211,9 @@ class Runner:
 
     def run(self, words: Mapping[str, Any]) -> TrialResult:
         __tracebackhide__ = True
-        from splitbrain.commands.run import Abandoned
         from splitbrain.commands.trial import run_trial
         from splitbrain.errors import SplitbrainError, Unsupported
+        from splitbrain.runner.run import Abandoned
         from splitbrain.unforeseen import tell_unforeseen
 
         substrate = self._item.config.getoption("--splitbrain-on")

@@ -6,11 +6,11 @@ import pytest
 
 from splitbrain.cluster.places import PLACES
 from splitbrain.commands.memory_run import run_in_memory
-from splitbrain.commands.run import run_spec
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import Unsupported
 from splitbrain.results.runs import read_run
 from splitbrain.runner import catalog as catalogs
+from splitbrain.runner.run import run_spec
 
 
 def test_history_and_verdict_are_those_of_a_run_directory(tmp_path):

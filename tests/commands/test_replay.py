@@ -5,10 +5,10 @@ import shutil
 import pytest
 
 from splitbrain.commands.replay import replay
-from splitbrain.commands.run import run_spec
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import RequestError
 from splitbrain.runner import catalog as catalogs
+from splitbrain.runner.run import run_spec
 
 CATALOG = catalogs.builtin()
 

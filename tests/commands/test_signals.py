@@ -146,7 +146,7 @@ def test_a_signal_while_judging_names_the_run(
     one_line: Callable[..., str],
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    from splitbrain.commands import run as module
+    from splitbrain.runner import run as module
 
     def slow(*_: object) -> None:
         os.kill(os.getpid(), which)

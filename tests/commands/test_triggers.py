@@ -12,9 +12,9 @@ from msgspec.structs import replace
 
 from splitbrain.commands import triggers
 from splitbrain.commands.check import CheckOptions, check_path
-from splitbrain.commands.run import Finished, run_spec
 from splitbrain.contracts.spec import ScheduledFault, TestSpec
 from splitbrain.runner.catalog import builtin
+from splitbrain.runner.run import Finished, run_spec
 
 SECOND = 1_000_000_000
 SPEC = TestSpec(

@@ -172,7 +172,7 @@ def test_a_checker_that_returns_nonsense_is_told_and_the_history_kept(
 def test_over_many_runs_one_that_failed_does_not_hide_the_others(
     invoke: Invoke, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    from splitbrain.commands import run as module
+    from splitbrain.runner import run as module
 
     run_resolved = module.run_resolved
 

@@ -9,11 +9,11 @@ from pathlib import Path
 import pytest
 
 from splitbrain.checkers.bands import ONE_SHOT, fault_bands
-from splitbrain.commands.run import run_spec
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.nemesis import bundled, described, faults, options, schedulable
 from splitbrain.results.runs import read_run
 from splitbrain.runner import catalog
+from splitbrain.runner.run import run_spec
 
 HICCUP = """
 from splitbrain.contracts.option import Option

@@ -7,9 +7,9 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from splitbrain.commands.run import run_spec
 from splitbrain.contracts.spec import ScheduledFault, TestSpec
 from splitbrain.runner import catalog
+from splitbrain.runner.run import run_spec
 
 
 def test_a_fault_that_never_ended_is_written_as_it_was_asked(tmp_path: Path) -> None:

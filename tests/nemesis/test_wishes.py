@@ -13,7 +13,6 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from splitbrain.cli import main
-from splitbrain.commands.run import run_spec
 from splitbrain.contracts.fault import Fault
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.env.random import Random, Stream
@@ -25,6 +24,7 @@ from splitbrain.nemesis.faults.nodes import NodeFamily
 from splitbrain.nemesis.faults.partition import SHAPES, PartitionFamily
 from splitbrain.nemesis.rotation import Overrides, Plan, PlannedFault
 from splitbrain.runner import catalog as catalogs
+from splitbrain.runner.run import run_spec
 from splitbrain.substrates.sim import SimSubstrate
 
 from .conftest import nemesis_operations

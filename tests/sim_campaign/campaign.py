@@ -170,8 +170,8 @@ def _main(request: Request) -> None:
 
 
 def _run(spec: Any, catalog: Any, store: Path) -> RunSummary:
-    from splitbrain.commands.run import run_spec
     from splitbrain.results.runs import read_run
+    from splitbrain.runner.run import run_spec
 
     finished = run_spec(spec, catalog, store)
     run = read_run(finished.directory)

@@ -15,9 +15,9 @@ import msgspec
 
 from splitbrain.checkers.verdict import Verdict
 from splitbrain.commands.judge import worst_exit
-from splitbrain.commands.run import Finished, run_spec
 from splitbrain.contracts.spec import ScheduledFault, TestSpec
 from splitbrain.runner.catalog import Catalog
+from splitbrain.runner.run import Finished, run_spec
 
 
 class Part(msgspec.Struct, frozen=True, kw_only=True):

@@ -10,8 +10,8 @@ import pytest
 
 from splitbrain.checkers.verdict import Anomaly, Result, Verdict
 from splitbrain.commands.drill.matrix import Drill, Scenario
-from splitbrain.commands.run import Finished
 from splitbrain.contracts.spec import TestSpec
+from splitbrain.runner.run import Finished
 
 
 def scenario(name: str = "s", *, seeds: tuple[int, ...] = (1,), **fields: Any) -> Scenario:

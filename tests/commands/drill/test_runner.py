@@ -20,11 +20,11 @@ from splitbrain.commands.drill.runner import (
 )
 from splitbrain.commands.drill.seeds import SeedFile, read_seeds
 from splitbrain.commands.drill.verdicts import exit_code
-from splitbrain.commands.run import Abandoned, Finished
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import HarnessError, HostError, RequestError
 from splitbrain.results.drill.outputs import read_drill_record
 from splitbrain.results.drill.record import DrillRecord, RunRecord, ScenarioRecord
+from splitbrain.runner.run import Abandoned, Finished
 
 
 class Stage:

@@ -20,11 +20,11 @@ from splitbrain.commands.hunt.selftest import hunt_each, selftest_exit
 from splitbrain.commands.hunt.steering import Choice, Steering
 from splitbrain.commands.hunt.tasks import Outcome, Report, Run, Shrink, perform
 from splitbrain.commands.hunt.workers import LocalWorkers, OneByOne
-from splitbrain.commands.run import Abandoned
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import RequestError
 from splitbrain.nemesis.faults.failpoint import FailPointFamily
 from splitbrain.results.hunts import Cause, Finding, Shrunk
+from splitbrain.runner.run import Abandoned
 from splitbrain.systems.minitikv.garbage import GarbageCollector
 from splitbrain.systems.minitikv.sessions import TxnSession
 

@@ -15,10 +15,10 @@ import msgspec
 from splitbrain.checkers.renamed_kinds import matches_expected
 from splitbrain.commands.drill.matrix import Scenario
 from splitbrain.commands.drill.verdicts import figures_of, shortfalls
-from splitbrain.commands.run import Abandoned, Finished
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import CannotError, RequestError, SplitbrainError
 from splitbrain.results.drill.record import RunRecord
+from splitbrain.runner.run import Abandoned, Finished
 from splitbrain.unforeseen import tell_unforeseen
 
 Run = Callable[[TestSpec, Path], Finished]
