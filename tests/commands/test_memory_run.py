@@ -5,11 +5,11 @@ import hashlib
 import pytest
 
 from splitbrain.cluster.places import PLACES
-from splitbrain.commands.memory_run import run_in_memory
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import Unsupported
 from splitbrain.results.runs import read_run
 from splitbrain.runner import catalog as catalogs
+from splitbrain.runner.memory_run import run_in_memory
 from splitbrain.runner.run import run_spec
 
 

@@ -9,7 +9,6 @@ from hypothesis import strategies as st
 
 from splitbrain.checkers.verdict import Anomaly, Result
 from splitbrain.commands import shrink_nodes
-from splitbrain.commands.memory_run import run_in_memory
 from splitbrain.commands.shrink import shrink_spec, write_small_run
 from splitbrain.commands.shrink_lists import minimize
 from splitbrain.commands.shrink_nodes import SearchOnNodes
@@ -21,6 +20,7 @@ from splitbrain.history.history import History
 from splitbrain.history.op import NEMESIS, Op
 from splitbrain.results.runs import read_run
 from splitbrain.runner import catalog as catalogs
+from splitbrain.runner.memory_run import run_in_memory
 
 
 @given(st.sets(st.integers(0, 60), min_size=1, max_size=6), st.integers(61, 200))

@@ -13,11 +13,11 @@ from splitbrain.cluster.store import invariants as stores
 from splitbrain.cluster.store import states
 from splitbrain.cluster.store.reads import SafeTimestamps
 from splitbrain.cluster.store.store import Store
-from splitbrain.commands.memory_run import run_in_memory
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.env.invariants import Agreement, Condition, Frontier, Privilege, Succession
 from splitbrain.env.places import Visits, watch
 from splitbrain.runner import catalog as catalogs
+from splitbrain.runner.memory_run import run_in_memory
 
 
 @pytest.mark.parametrize("bugs", [(), ("no-conflict-truncate",)])

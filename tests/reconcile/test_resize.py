@@ -1,8 +1,8 @@
 """A cluster that grows from three stores to five and shrinks back while clients work and nodes die."""
 
-from splitbrain.commands.memory_run import run_in_memory
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.runner import catalog
+from splitbrain.runner.memory_run import run_in_memory
 
 
 def test_a_bank_keeps_its_total_while_the_cluster_grows_and_shrinks():

@@ -8,9 +8,9 @@ import pytest
 
 from splitbrain.cluster.client.raw import RawClient
 from splitbrain.cluster.client.txn import Transaction
-from splitbrain.commands.memory_run import run_in_memory
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.runner import catalog
+from splitbrain.runner.memory_run import run_in_memory
 from splitbrain.systems.minitikv.system import Minitikv
 
 

@@ -9,11 +9,11 @@ import pytest
 from click.testing import CliRunner
 
 from splitbrain.cli import main
-from splitbrain.commands.memory_run import run_in_memory
 from splitbrain.contracts.spec import ScheduledFault, TestSpec
 from splitbrain.results.runs import read_run
 from splitbrain.results.uncaught import uncaught_exceptions
 from splitbrain.runner import catalog
+from splitbrain.runner.memory_run import run_in_memory
 
 RUN = "run versioned --on sim --nodes 3 --time-limit 2 --rate 60 --seed 1 --option stay-s=2"
 

@@ -9,7 +9,6 @@ import msgspec
 
 from splitbrain.checkers.verdict import INVALID
 from splitbrain.commands.judge import judge_run
-from splitbrain.commands.memory_run import run_in_memory
 from splitbrain.commands.replay import stored_catalog, stored_run
 from splitbrain.commands.shrink_nodes import SearchOnNodes
 from splitbrain.commands.shrink_search import Search
@@ -20,6 +19,7 @@ from splitbrain.errors import HostError, RequestError
 from splitbrain.results.anomalies import findings
 from splitbrain.results.hunts import Shrunk
 from splitbrain.runner.catalog import Catalog, make_system, parts_of
+from splitbrain.runner.memory_run import run_in_memory
 from splitbrain.runner.run import Finished, run_spec
 
 

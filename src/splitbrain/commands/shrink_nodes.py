@@ -14,7 +14,6 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
-from splitbrain.commands.memory_run import MemoryRun
 from splitbrain.commands.shrink_search import Search
 from splitbrain.commands.shrink_spec import (
     only_around,
@@ -29,6 +28,7 @@ from splitbrain.errors import SplitbrainError
 from splitbrain.results.hunts import Shrunk
 from splitbrain.results.runs import point_latest, read_run
 from splitbrain.runner.catalog import Catalog
+from splitbrain.runner.memory_run import MemoryRun
 from splitbrain.runner.run import Abandoned, Finished, run_spec
 
 _BEFORE_NS = 5_000_000_000

@@ -17,7 +17,6 @@ import msgspec
 
 from splitbrain.checkers.phases import phase_marks
 from splitbrain.checkers.verdict import INVALID
-from splitbrain.commands.memory_run import MemoryRun
 from splitbrain.commands.shrink_lists import minimize
 from splitbrain.commands.shrink_spec import (
     faults_of,
@@ -39,6 +38,7 @@ from splitbrain.contracts.spec import ScriptedOperation, TestSpec
 from splitbrain.errors import CannotError, SplitbrainError
 from splitbrain.history.op import NEMESIS
 from splitbrain.results.hunts import Shrunk
+from splitbrain.runner.memory_run import MemoryRun
 
 _SECOND = 1_000_000_000
 _AFTER_S = 0.5

@@ -24,13 +24,13 @@ import msgspec
 from splitbrain.checkers.budget import BudgetExhausted
 from splitbrain.checkers.phases import phase_marks
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Result, worst
-from splitbrain.commands.memory_run import run_in_memory
 from splitbrain.contracts.spec import ScheduledFault
 from splitbrain.results.anomalies import failing_operation, findings, pick
 from splitbrain.results.bands import Application, bands_of
 from splitbrain.results.run_result import TriedFault
 from splitbrain.results.runs import StoredRun
 from splitbrain.runner.catalog import Catalog
+from splitbrain.runner.memory_run import run_in_memory
 
 _AFTER_S: Final = 0.2
 """A repetition ends this long after the time of the anomaly."""

@@ -26,7 +26,6 @@ from splitbrain.checkers.verdict import INVALID, Result
 from splitbrain.commands.drill.in_process import Stop, rerun_command_here, run_here
 from splitbrain.commands.drill.matrix import Catalogs
 from splitbrain.commands.hunt.findings import HARNESS, cause_of, stuck_cause_of, without_numbers
-from splitbrain.commands.memory_run import run_in_memory
 from splitbrain.commands.shrink import shrink_spec, write_small_run
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import error_with_origin
@@ -35,6 +34,7 @@ from splitbrain.history.jsonl import read_history
 from splitbrain.results.hunts import Cause, Shrunk
 from splitbrain.results.uncaught import uncaught_exceptions
 from splitbrain.results.verdict_text import verdict_sentence
+from splitbrain.runner.memory_run import run_in_memory
 from splitbrain.runner.run import Finished
 
 _RUN_CPU_S = 300.0
