@@ -150,8 +150,8 @@ def _run_all(
     first_test: Any, make_test: Any, count: int, run_test: Any, *, as_json: bool
 ) -> NoReturn:
     """Run the test with ``count`` successive seeds; an error in one run does not stop the others."""
-    from splitbrain.commands.judge import worst_exit
     from splitbrain.live import LiveLine
+    from splitbrain.runner.judge import worst_exit
     from splitbrain.runner.run import Abandoned
 
     codes, rows = [], []
@@ -304,7 +304,7 @@ def check(
     start_s = time.monotonic()
     from splitbrain.cli_check import Request, check_paths
     from splitbrain.commands.check_options import CheckOptions
-    from splitbrain.commands.judge import worst_exit
+    from splitbrain.runner.judge import worst_exit
 
     if arguments["report"] is not None and len(paths) > 1:
         raise RequestError("--report writes one report: check one path at a time with it")
@@ -357,10 +357,10 @@ def _json_value(text: str | None) -> Any:
 @LOAD
 def report(run_directory: Path, output: Path | None, load: tuple[str, ...]) -> None:
     """Write the HTML report of a run again, with its stored verdict."""
-    from splitbrain.commands.judge import judge_run
     from splitbrain.commands.report import write_run_report
     from splitbrain.results.runs import is_run, read_run
     from splitbrain.runner import catalog as catalogs
+    from splitbrain.runner.judge import judge_run
 
     catalog = catalogs.load(load, catalogs.builtin())
     if not is_run(run_directory):

@@ -54,7 +54,7 @@ def compare(first: Path, second: Path, html: Path | None, as_json: bool) -> None
 
 def _exit_code(comparison: Comparison) -> int:
     """The exit code of the second verdict if it is worse than the first, else 0."""
-    from splitbrain.commands.judge import EXIT_CODES
+    from splitbrain.runner.judge import EXIT_CODES
 
     first, second = (run.verdict or UNKNOWN for run in (comparison.first, comparison.second))
     return EXIT_CODES[second] if first != second == worst([first, second]) else 0

@@ -113,7 +113,7 @@ def hunt(
     from splitbrain.commands.hunt.records import Records
     from splitbrain.commands.hunt.target import Target
     from splitbrain.commands.hunt.workers import LocalWorkers, OneByOne, Workers, why_slow
-    from splitbrain.commands.judge import worst_exit
+    from splitbrain.runner.judge import worst_exit
 
     catalogs = Catalogs()
     settings = {

@@ -18,11 +18,11 @@ import msgspec
 import pytest
 
 from splitbrain.checkers.transactions.evidence import Footprint
-from splitbrain.commands.judge import judge_run
 from splitbrain.contracts.workload import TxnOptions
 from splitbrain.errors import Definite, Undetermined, Unsupported
 from splitbrain.results.runs import read_run
 from splitbrain.runner.catalog import builtin, parts_of
+from splitbrain.runner.judge import judge_run
 from splitbrain.systems.postgres import launch
 from splitbrain.systems.postgres.system import find_binaries
 from splitbrain.systems.sql.session import KvSession

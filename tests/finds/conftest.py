@@ -18,12 +18,12 @@ import msgspec
 import pytest
 
 from splitbrain.checkers.verdict import Result
-from splitbrain.commands.judge import judge_run
 from splitbrain.contracts.spec import ScheduledFault, TestSpec
 from splitbrain.contracts.system import Bug
 from splitbrain.env.places import Visits
 from splitbrain.history.history import History
 from splitbrain.runner import catalog as catalogs
+from splitbrain.runner.judge import judge_run
 from splitbrain.systems.minitikv.bugs import BUGS, SCHEDULES
 from tests.runs import record_run
 

@@ -14,7 +14,6 @@ import msgspec
 import pytest
 
 from splitbrain.checkers.verdict import Result
-from splitbrain.commands.judge import judge_run
 from splitbrain.contracts.fault import Fault
 from splitbrain.contracts.nemesis import Nemesis
 from splitbrain.contracts.spec import TestSpec
@@ -30,6 +29,7 @@ from splitbrain.nemesis.base import Draft
 from splitbrain.nemesis.packages import make_packages
 from splitbrain.results.runs import read_run
 from splitbrain.runner import catalog
+from splitbrain.runner.judge import judge_run
 from splitbrain.substrates.local import LocalSubstrate
 from splitbrain.substrates.sim import SimSubstrate
 from splitbrain.systems.minitikv import Minitikv

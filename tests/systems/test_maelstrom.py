@@ -18,13 +18,13 @@ from hypothesis import strategies as st
 
 from splitbrain import TestSpec
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Result
-from splitbrain.commands.judge import judge_run
 from splitbrain.contracts.spec import ScheduledFault
 from splitbrain.contracts.testbed import Links
 from splitbrain.env.random import Random
 from splitbrain.errors import HarnessError, NodeFailed
 from splitbrain.history.history import History
 from splitbrain.runner import catalog
+from splitbrain.runner.judge import judge_run
 from splitbrain.systems.maelstrom import Maelstrom
 from splitbrain.systems.maelstrom.services import Linearizable, services
 from tests.runs import record_run

@@ -10,13 +10,13 @@ import pytest
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.durability.data_types import Balance, KeyHistory, Register, Write
 from splitbrain.checkers.isolation.checker import ListAppendChecker, RwRegisterChecker
-from splitbrain.commands.judge import judge_run
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import System
 from splitbrain.errors import Definite
 from splitbrain.history.history import History
 from splitbrain.history.op import Op
 from splitbrain.runner import catalog as catalogs
+from splitbrain.runner.judge import judge_run
 from splitbrain.runner.memory_run import run_in_memory
 
 SECONDS = 3.0

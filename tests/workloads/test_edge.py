@@ -11,11 +11,11 @@ import pytest
 from splitbrain.checkers.verdict import Result
 from splitbrain.cluster.edge.core import Answer, Batch
 from splitbrain.cluster.edge.deliver import Keys, deliver, number_key
-from splitbrain.commands.judge import judge_run
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import Definite
 from splitbrain.history.history import History
 from splitbrain.runner import catalog as catalogs
+from splitbrain.runner.judge import judge_run
 from splitbrain.workloads.edge import edge
 from tests.runs import record_run
 

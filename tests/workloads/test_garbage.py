@@ -10,13 +10,13 @@ import pytest
 
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.transactions.evidence import Footprint
-from splitbrain.commands.judge import judge_history
 from splitbrain.contracts.workload import Txn
 from splitbrain.errors import Definite, Undecodable
 from splitbrain.harness.workers import NEVER_NS, ClientWorker
 from splitbrain.history.history import History
 from splitbrain.history.op import Op
 from splitbrain.runner.catalog import builtin
+from splitbrain.runner.judge import judge_history
 from splitbrain.systems.minitikv.sessions import KvSession
 from splitbrain.workloads.kv_client import KvClient
 from splitbrain.workloads.set import SetClient

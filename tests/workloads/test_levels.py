@@ -6,12 +6,12 @@ from typing import Any
 
 import pytest
 
-from splitbrain.commands.judge import judge_run
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import RequestError
 from splitbrain.history.history import History
 from splitbrain.history.op import Op
 from splitbrain.runner import catalog as catalogs
+from splitbrain.runner.judge import judge_run
 
 CATALOG = catalogs.builtin()
 

@@ -48,9 +48,9 @@ def experiment(
     from splitbrain.commands.drill.matrix import Catalogs, name_of, shipped
     from splitbrain.commands.experiment.execution import perform, plan_of
     from splitbrain.commands.experiment.form import read_experiment
-    from splitbrain.commands.judge import worst_exit
     from splitbrain.results.experiment.claims import read_claims, write_claims
     from splitbrain.results.experiment.record import EXPERIMENTS
+    from splitbrain.runner.judge import worst_exit
 
     shipped_names = tuple(shipped(EXPERIMENTS))
     if claims is not None:

@@ -14,9 +14,9 @@ from typing import Any
 import msgspec
 
 from splitbrain.checkers.verdict import Verdict
-from splitbrain.commands.judge import worst_exit
 from splitbrain.contracts.spec import ScheduledFault, TestSpec
 from splitbrain.runner.catalog import Catalog
+from splitbrain.runner.judge import worst_exit
 from splitbrain.runner.run import Finished, run_spec
 
 

@@ -14,7 +14,6 @@ from pathlib import Path
 
 import splitbrain
 from splitbrain.checkers.phases import phase_marks
-from splitbrain.commands.judge import judge_run
 from splitbrain.commands.shrink_spec import repeated_spec
 from splitbrain.errors import RequestError
 from splitbrain.history.history import History
@@ -23,6 +22,7 @@ from splitbrain.results.hunts import Difference, ReplayOutput
 from splitbrain.results.runs import StoredRun, is_run, read_run, read_spec
 from splitbrain.runner import catalog as catalogs
 from splitbrain.runner.catalog import Catalog, parts_of
+from splitbrain.runner.judge import judge_run
 from splitbrain.runner.memory_run import run_in_memory
 from splitbrain.runner.run import Finished, run_spec
 

@@ -8,7 +8,6 @@ from pathlib import Path
 import msgspec
 
 from splitbrain.checkers.verdict import INVALID
-from splitbrain.commands.judge import judge_run
 from splitbrain.commands.replay import stored_catalog, stored_run
 from splitbrain.commands.shrink_nodes import SearchOnNodes
 from splitbrain.commands.shrink_search import Search
@@ -19,6 +18,7 @@ from splitbrain.errors import HostError, RequestError
 from splitbrain.results.anomalies import findings
 from splitbrain.results.hunts import Shrunk
 from splitbrain.runner.catalog import Catalog, make_system, parts_of
+from splitbrain.runner.judge import judge_run
 from splitbrain.runner.memory_run import run_in_memory
 from splitbrain.runner.run import Finished, run_spec
 

@@ -14,7 +14,6 @@ import msgspec
 
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.verdict import Result
-from splitbrain.commands.judge import judge_run
 from splitbrain.contracts.journal import NullJournal
 from splitbrain.contracts.spec import ScheduledFault, TestSpec
 from splitbrain.errors import Unsupported
@@ -23,6 +22,7 @@ from splitbrain.history.history import History
 from splitbrain.history.jsonl import decode_history, encode_op
 from splitbrain.history.op import Op
 from splitbrain.runner.catalog import Catalog, Parts, resolve
+from splitbrain.runner.judge import judge_run
 
 
 class MemoryRun(msgspec.Struct, frozen=True, kw_only=True):

@@ -25,7 +25,6 @@ from splitbrain.commands.drill.runner import DrillSettings, Effects, RunReport, 
 from splitbrain.commands.drill.seeds import SeedFile
 from splitbrain.commands.drill.verdicts import exit_code, run_status
 from splitbrain.commands.drill.worker_pool import WorkerPool
-from splitbrain.commands.judge import worst_exit
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import RequestError, SplitbrainError
 from splitbrain.results.ci import ci_job
@@ -33,6 +32,7 @@ from splitbrain.results.drill.outputs import write_outputs
 from splitbrain.results.drill.record import DrillRecord
 from splitbrain.results.prune import Pruned, Retention, prune
 from splitbrain.results.runs import fresh_directory
+from splitbrain.runner.judge import worst_exit
 from splitbrain.runner.run import Finished
 
 STEP_SUMMARY = "GITHUB_STEP_SUMMARY"

@@ -21,7 +21,6 @@ from splitbrain.checkers.renamed_kinds import matches_expected
 from splitbrain.checkers.verdict import Result
 from splitbrain.commands.drill.form import ACCEPT_KEYS, Accept
 from splitbrain.commands.drill.matrix import Scenario
-from splitbrain.commands.judge import worst_exit
 from splitbrain.results.drill.record import (
     STATUSES,
     DrillRecord,
@@ -29,6 +28,7 @@ from splitbrain.results.drill.record import (
     ScenarioRecord,
     Status,
 )
+from splitbrain.runner.judge import worst_exit
 
 ANOTHER_SHARD = "another shard"
 DEADLINE = "deadline"

@@ -20,7 +20,6 @@ from splitbrain.commands.drill.plan import Plan, Turn
 from splitbrain.commands.drill.runner import DrillSettings, run_drill
 from splitbrain.commands.drill.verdicts import exit_code
 from splitbrain.commands.experiment.form import Experiment
-from splitbrain.commands.judge import worst_exit
 from splitbrain.results.ci import ci_job
 from splitbrain.results.drill.outputs import record_json
 from splitbrain.results.drill.record import DrillRecord, RunRecord, ScenarioRecord
@@ -35,6 +34,7 @@ from splitbrain.results.experiment.record import (
 )
 from splitbrain.results.runs import fresh_directory, read_run, write_bytes
 from splitbrain.results.text import plural
+from splitbrain.runner.judge import worst_exit
 
 
 def plan_of(experiment: Experiment) -> Plan:

@@ -22,10 +22,10 @@ from splitbrain.commands.hunt.records import Records
 from splitbrain.commands.hunt.steering import Choice, Steering
 from splitbrain.commands.hunt.tasks import Outcome, Report, Run, Shrink, Task, command_of
 from splitbrain.commands.hunt.workers import Workers
-from splitbrain.commands.judge import worst_exit
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import HostError, SplitbrainError
 from splitbrain.results.hunts import Cause, Finding
+from splitbrain.runner.judge import worst_exit
 
 _POLL_S = 0.2
 _SAVE_S = 10.0
