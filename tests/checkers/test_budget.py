@@ -13,10 +13,10 @@ from splitbrain.checkers.compose import compose
 from splitbrain.checkers.linearizable.checker import LinearizableChecker
 from splitbrain.checkers.linearizable.synthetic import Shape, synthetic
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Anomaly, Result
-from splitbrain.commands.limits import enforced
 from splitbrain.env.random import Random
 from splitbrain.history.history import History, renumbered
 from splitbrain.history.op import Op
+from splitbrain.runner.limits import enforced
 
 MIB = 1 << 20
 
@@ -190,7 +190,7 @@ CHECKING_MODULE = """
 import time
 
 from splitbrain.checkers.budget import Budget
-from splitbrain.commands.limits import enforced
+from splitbrain.runner.limits import enforced
 
 began = time.process_time()
 with enforced(Budget(0.0)):

@@ -26,7 +26,6 @@ from splitbrain.commands.check_options import (
     run_checkers,
     with_one_level,
 )
-from splitbrain.commands.limits import enforced, rare_garbage_collection
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import BadOperation, HostError, MalformedFile, RequestError
 from splitbrain.history import formats
@@ -51,6 +50,7 @@ from splitbrain.results.runs import StoredRun, is_run, read_run, read_spec, writ
 from splitbrain.results.verdict_text import verdict_sentence
 from splitbrain.runner.catalog import Catalog, parts_of
 from splitbrain.runner.judge import applicable_options, judge_history, judge_run, make_checker
+from splitbrain.runner.limits import enforced, rare_garbage_collection
 
 _BUDGET_S: Final = 60.0
 _READS: Final = ("read", "get")

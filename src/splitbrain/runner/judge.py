@@ -28,7 +28,6 @@ from splitbrain.checkers.stats import StatsChecker
 from splitbrain.checkers.undecodable import UNDECODABLE, UndecodableChecker, undecodable
 from splitbrain.checkers.unhandled import UnhandledChecker
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Checker, Result, Verdict
-from splitbrain.commands.limits import enforced
 from splitbrain.errors import BadOperation, RequestError, UnknownName
 from splitbrain.history.history import History
 from splitbrain.history.independent import may_be_tuples
@@ -37,6 +36,7 @@ from splitbrain.nemesis import described, schedulable
 from splitbrain.nemesis.rotation import OVERLAPPING, required_faults
 from splitbrain.results.left_out import left_out_counts
 from splitbrain.runner.catalog import Catalog, Parts
+from splitbrain.runner.limits import enforced
 
 EXIT_CODES: dict[Verdict, int] = {"valid": 0, "invalid": 1, "unknown": 3}
 _WORST_FIRST = (1, 4, 2, 3, 0)
