@@ -22,7 +22,6 @@ import msgspec
 from splitbrain.checkers.bands import fault_bands, overlap
 from splitbrain.checkers.phases import phase_marks
 from splitbrain.checkers.verdict import INVALID, Result, Verdict
-from splitbrain.commands.cause import cause_of
 from splitbrain.commands.mark import marks_of
 from splitbrain.commands.report import write_run_report
 from splitbrain.commands.signals import Signals
@@ -48,6 +47,7 @@ from splitbrain.results.runs import (
 from splitbrain.results.uncaught import uncaught_exceptions
 from splitbrain.results.verdict_text import verdict_sentence
 from splitbrain.runner.catalog import RUN_OPTIONS, Catalog, Parts, resolve
+from splitbrain.runner.cause import cause_of
 from splitbrain.runner.judge import EXIT_CODES, judge_run
 from splitbrain.runner.limits import rare_garbage_collection
 
