@@ -357,10 +357,10 @@ def _json_value(text: str | None) -> Any:
 @LOAD
 def report(run_directory: Path, output: Path | None, load: tuple[str, ...]) -> None:
     """Write the HTML report of a run again, with its stored verdict."""
-    from splitbrain.commands.report import write_run_report
     from splitbrain.results.runs import is_run, read_run
     from splitbrain.runner import catalog as catalogs
     from splitbrain.runner.judge import judge_run
+    from splitbrain.runner.report import write_run_report
 
     catalog = catalogs.load(load, catalogs.builtin())
     if not is_run(run_directory):

@@ -424,7 +424,7 @@ def _unread_result(path: Path, history: Path, options: CheckOptions, resource: s
 
 
 def _write_report(history: History, result: Result, source: Path, path: Path) -> None:
-    from splitbrain.commands.report import write_history_report
+    from splitbrain.runner.report import write_history_report
 
     write_history_report(history, result, source, path)
 
@@ -474,7 +474,7 @@ def _check_run(path: Path, options: CheckOptions, catalog: Catalog, began: float
             except HostError as error:  # a read-only archive can still be checked
                 notes = (*notes, f"{error}; the verdict was not kept")
     if options.report is not None:
-        from splitbrain.commands.report import write_run_report
+        from splitbrain.runner.report import write_run_report
 
         write_run_report(run, result, parts_of(run.spec, catalog), options.report)
     return Checked(
