@@ -14,10 +14,10 @@ import pytest
 from click.testing import CliRunner, Result
 
 from splitbrain.cli import main
-from splitbrain.commands.specify import rerun_command
 from splitbrain.contracts.spec import LeftOut, ScheduledFault, ScriptedOperation, TestSpec
 from splitbrain.harness.driver import Progress
 from splitbrain.live import LiveLine
+from splitbrain.runner.specify import rerun_command
 
 KEYS = {
     "verdict",

@@ -20,7 +20,6 @@ from typing import Any, Final
 import msgspec
 
 from splitbrain.checkers.verdict import Anomaly, Result, Verdict
-from splitbrain.commands.specify import make_spec
 from splitbrain.contracts.settings import SETTINGS, NonEmptyStr, StrTuple
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import RequestError, UnknownName
@@ -30,6 +29,7 @@ from splitbrain.runner import catalog as catalogs
 from splitbrain.runner.catalog import Catalog
 from splitbrain.runner.plugins import NAME
 from splitbrain.runner.run import Finished, run_spec
+from splitbrain.runner.specify import make_spec
 
 ARGUMENTS: Final[Mapping[str, Any]] = {
     **{name: setting.default for name, setting in SETTINGS.items() if setting.scope != "run"},

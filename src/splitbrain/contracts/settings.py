@@ -10,7 +10,7 @@ marker and the check of a spec follow from this table:
 Traceback (most recent call last):
 ValueError: expected a number > 0.0
 
-To add a setting, add a row, and read its value in ``commands.specify.make_spec``.
+To add a setting, add a row, and read its value in ``runner.specify.make_spec``.
 """
 
 from __future__ import annotations

@@ -9,7 +9,6 @@ from typing import Any
 
 import splitbrain
 from splitbrain.checkers.verdict import Result
-from splitbrain.commands.specify import rerun_command
 from splitbrain.contracts.system import fault_model_of
 from splitbrain.errors import HostError
 from splitbrain.history.history import History
@@ -20,6 +19,7 @@ from splitbrain.results.report import CARDS_MAX, ReportData, write_report
 from splitbrain.results.runs import StoredRun
 from splitbrain.runner.catalog import Parts
 from splitbrain.runner.cause import cause_of
+from splitbrain.runner.specify import rerun_command
 
 
 def write_run_report(run: StoredRun, result: Result, parts: Parts, path: Path) -> None:

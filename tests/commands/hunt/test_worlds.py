@@ -10,12 +10,12 @@ from click.testing import CliRunner
 
 from splitbrain.cli import main
 from splitbrain.commands.hunt.worlds import draw_world
-from splitbrain.commands.specify import rerun_command
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import UnknownName
 from splitbrain.nemesis import described
 from splitbrain.runner import catalog as catalogs
 from splitbrain.runner.memory_run import run_in_memory
+from splitbrain.runner.specify import rerun_command
 
 CATALOG = catalogs.builtin()
 

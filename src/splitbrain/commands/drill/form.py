@@ -46,13 +46,13 @@ from typing import Annotated, Any
 import msgspec
 from msgspec import Meta
 
-from splitbrain.commands.specify import faults_of
 from splitbrain.contracts.settings import DEFAULTS, SETTINGS, Amount, StrTuple, convert
 from splitbrain.contracts.toml_lines import TomlPath, line_index, line_of
 from splitbrain.errors import RequestError, UnknownName
 from splitbrain.history.text import read_text
 from splitbrain.nesting import parse_toml
 from splitbrain.results.drill.record import Expect
+from splitbrain.runner.specify import faults_of
 
 SEEDS_MAX = 100_000
 """Most seeds of one scenario, so that a typing error does not plan a year of runs."""

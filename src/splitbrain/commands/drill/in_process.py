@@ -10,10 +10,10 @@ from typing import Any
 
 from splitbrain.commands.drill.matrix import Catalogs
 from splitbrain.commands.signals import take_signals
-from splitbrain.commands.specify import rerun_command
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.runner.catalog import make_system
 from splitbrain.runner.run import Finished, run_spec
+from splitbrain.runner.specify import rerun_command
 
 
 class Stop:

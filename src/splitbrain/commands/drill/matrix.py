@@ -29,7 +29,6 @@ from splitbrain.commands.drill.form import (
     ScenarioForm,
     read_form,
 )
-from splitbrain.commands.specify import make_spec
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import (
     MalformedFile,
@@ -42,6 +41,7 @@ from splitbrain.errors import (
 from splitbrain.results.drill.record import Expect
 from splitbrain.runner import catalog as catalogs
 from splitbrain.runner.catalog import Catalog
+from splitbrain.runner.specify import make_spec
 
 
 class Scenario(msgspec.Struct, frozen=True, kw_only=True):
