@@ -11,9 +11,9 @@ import pytest
 
 from splitbrain.commands.drill.form import read_form
 from splitbrain.commands.drill.seeds import read_seeds
-from splitbrain.commands.schedule import find_schedule
 from splitbrain.errors import RequestError
 from splitbrain.history.formats import read
+from splitbrain.runner.schedule import find_schedule
 from splitbrain.substrates.ssh.hosts import choose_hosts
 from splitbrain.systems.minitikv import Minitikv
 

@@ -19,12 +19,12 @@ import msgspec
 import pytest
 
 from splitbrain.commands.demo import demo_parts
-from splitbrain.commands.schedule import find_schedule
 from splitbrain.contracts.fault import Fault
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import SplitbrainError
 from splitbrain.runner import catalog as catalogs
 from splitbrain.runner.run import Finished, run_spec
+from splitbrain.runner.schedule import find_schedule
 from splitbrain.systems.minitikv import Minitikv
 from splitbrain.systems.minitikv.bugs import BUGS
 

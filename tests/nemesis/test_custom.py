@@ -12,7 +12,6 @@ import pytest
 
 import splitbrain
 from splitbrain.checkers.bands import fault_bands
-from splitbrain.commands.schedule import find_schedule
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.test import World
 from splitbrain.errors import HarnessError, PluginError, UnknownName
@@ -21,6 +20,7 @@ from splitbrain.nemesis.packages import make_packages
 from splitbrain.results.runs import read_run
 from splitbrain.runner import catalog
 from splitbrain.runner.run import run_spec
+from splitbrain.runner.schedule import find_schedule
 from splitbrain.systems.minitikv import Minitikv
 
 from .conftest import Stand, effects

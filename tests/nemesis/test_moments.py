@@ -6,11 +6,11 @@ import msgspec
 import pytest
 
 from splitbrain.checkers.bands import NO_MOMENT
-from splitbrain.commands.schedule import find_schedule, fit_schedule
 from splitbrain.contracts.spec import ScheduledFault, TestSpec
 from splitbrain.errors import UnknownName, Unsupported
 from splitbrain.runner import catalog as catalogs
 from splitbrain.runner.memory_run import run_in_memory
+from splitbrain.runner.schedule import find_schedule, fit_schedule
 
 
 async def hand_over(stand, fault=None, **parameters):

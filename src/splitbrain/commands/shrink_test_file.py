@@ -11,12 +11,12 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.commands.schedule import schedule_of_rows
 from splitbrain.commands.shrink_spec import faults_of
 from splitbrain.commands.trial import ARGUMENTS
 from splitbrain.contracts.spec import ScheduledFault, ScriptedOperation, TestSpec
 from splitbrain.contracts.system import System
 from splitbrain.runner.catalog import further_nodes
+from splitbrain.runner.schedule import schedule_of_rows
 from splitbrain.runner.specify import with_checks
 
 _WIDTH = 88

@@ -96,7 +96,7 @@ def make_spec(settings: Mapping[str, Any], catalog: Catalog) -> TestSpec:
         if values["skip_unsupported"]:
             raise RequestError("--skip-unsupported goes with --faults FILE; leave it out")
         return spec
-    from splitbrain.commands.schedule import find_schedule, fit_schedule
+    from splitbrain.runner.schedule import find_schedule, fit_schedule
 
     schedule = find_schedule(values["faults"], system)
     scheduled, left_out = fit_schedule(
