@@ -12,11 +12,11 @@ from typing import Any
 import msgspec
 
 from splitbrain.checkers.phases import phase_marks
-from splitbrain.commands.script import operations_of
 from splitbrain.contracts.option import words_of
 from splitbrain.contracts.spec import Scalar, ScheduledFault, ScriptedOperation, TestSpec
 from splitbrain.history.history import History
 from splitbrain.history.op import NEMESIS
+from splitbrain.runner.script import operations_of
 
 _TIDY_NS = 10_000_000
 

@@ -85,7 +85,7 @@ def make_spec(settings: Mapping[str, Any], catalog: Catalog) -> TestSpec:
                 f"option required-faults names {name}, which is not among the faults of --nemesis"
             )
     if values["operations"] is not None:
-        from splitbrain.commands.script import find_operations
+        from splitbrain.runner.script import find_operations
 
         operations = find_operations(values["operations"], resolve(spec, catalog).workload)
         workers = 1 + max(operation.worker for operation in operations)
