@@ -7,13 +7,13 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from splitbrain.commands.draws import with_draws
 from splitbrain.contracts.fault import Fault, Limit
 from splitbrain.contracts.option import FIRST
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.workload import Workload
 from splitbrain.errors import PluginError, RequestError, Unsupported
 from splitbrain.runner import catalog as catalogs
+from splitbrain.runner.draws import with_draws
 from splitbrain.runner.judge import expectation
 
 CATALOG = catalogs.builtin()

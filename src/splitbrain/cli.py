@@ -100,8 +100,8 @@ def main() -> None:
 @JSON
 def run(as_json: bool, store: Path, test_count: int, dry_run: bool, **settings: Any) -> None:
     """Run WORKLOAD against a system while faults are injected, and judge what happened."""
-    from splitbrain.commands.draws import with_draws
     from splitbrain.runner import catalog as catalogs
+    from splitbrain.runner.draws import with_draws
     from splitbrain.runner.specify import faults_of, make_spec
 
     catalog = catalogs.load(settings["load"], catalogs.builtin())

@@ -13,7 +13,6 @@ from hypothesis import strategies as st
 
 from splitbrain.checkers.bands import fault_bands, overlap
 from splitbrain.cli import main
-from splitbrain.commands.draws import with_draws
 from splitbrain.contracts.spec import ScheduledFault, TestSpec
 from splitbrain.env.random import Random
 from splitbrain.history.history import History
@@ -21,6 +20,7 @@ from splitbrain.history.op import Op
 from splitbrain.nemesis.rotation import Overrides
 from splitbrain.nemesis.waves import WAVE_SIZE, waves
 from splitbrain.runner import catalog as catalogs
+from splitbrain.runner.draws import with_draws
 from splitbrain.runner.run import run_spec
 from splitbrain.runner.specify import make_spec
 

@@ -7,13 +7,13 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.commands.draws import with_draws
 from splitbrain.commands.hunt.steering import Choice
 from splitbrain.commands.hunt.worlds import draw_world
 from splitbrain.contracts.settings import SETTINGS
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import RequestError
 from splitbrain.runner.catalog import Catalog, make_system, resolve
+from splitbrain.runner.draws import with_draws
 from splitbrain.runner.specify import faults_of, make_spec, options_of
 
 _SIMULATED = frozenset({"system", "on", "bugs", "options", "load"})

@@ -10,7 +10,6 @@ from collections.abc import Iterator, Mapping, Sequence
 
 import msgspec
 
-from splitbrain.commands.draws import possible_faults
 from splitbrain.contracts.choices import Choices
 from splitbrain.contracts.option import words_of
 from splitbrain.contracts.spec import Scalar, TestSpec
@@ -21,6 +20,7 @@ from splitbrain.nemesis import described
 from splitbrain.nemesis.bundled import HAND_OVER
 from splitbrain.nemesis.moments import moments
 from splitbrain.runner.catalog import Catalog, further_nodes, make_system, make_workload
+from splitbrain.runner.draws import possible_faults
 from splitbrain.runner.specify import with_checks
 from splitbrain.substrates.sim.knobs import drawn_world
 
