@@ -9,7 +9,6 @@ from click.testing import CliRunner
 
 from splitbrain.checkers.phases import phase_marks
 from splitbrain.cli import main
-from splitbrain.commands.stop_on_anomaly import StopOnAnomaly
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.harness.driver import MemoryRecorder
 from splitbrain.history.jsonl import JsonlWriter
@@ -18,6 +17,7 @@ from splitbrain.results.runs import read_run
 from splitbrain.runner.catalog import builtin, resolve
 from splitbrain.runner.run import run_resolved
 from splitbrain.runner.specify import make_spec
+from splitbrain.runner.stop_on_anomaly import StopOnAnomaly
 
 
 def test_a_simulation_ends_at_the_first_violation_each_time_at_the_same_moment(tmp_path):

@@ -18,7 +18,6 @@ import msgspec
 
 from splitbrain.checkers.bands import value_of
 from splitbrain.checkers.invariants import BROKEN
-from splitbrain.commands.stop_on_anomaly import AnomalyWatch, register_of
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import SplitbrainError
 from splitbrain.history.growing import GrowingFile
@@ -30,6 +29,7 @@ from splitbrain.results.report.strips import Strip, fault_strip, ms, ticks_s
 from splitbrain.results.runs import read_spec
 from splitbrain.results.text import kind_text
 from splitbrain.runner import catalog
+from splitbrain.runner.stop_on_anomaly import AnomalyWatch, register_of
 from splitbrain.serve.live_figures import LiveFigures, Recent
 
 _BLOCKS_MAX: Final = 12
