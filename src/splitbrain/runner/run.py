@@ -24,7 +24,6 @@ from splitbrain.checkers.phases import phase_marks
 from splitbrain.checkers.verdict import INVALID, Result, Verdict
 from splitbrain.commands.mark import marks_of
 from splitbrain.commands.signals import Signals
-from splitbrain.commands.triggers import try_faults
 from splitbrain.contracts.journal import Journal, NullJournal
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.test import Test
@@ -50,6 +49,7 @@ from splitbrain.runner.limits import rare_garbage_collection
 from splitbrain.runner.report import write_run_report
 from splitbrain.runner.specify import rerun_command
 from splitbrain.runner.stop_on_anomaly import StopOnAnomaly, register_of
+from splitbrain.runner.triggers import try_faults
 
 
 class Abandoned(HarnessError):
