@@ -30,7 +30,7 @@ from typing import TYPE_CHECKING, Any, Final, cast
 import pytest
 
 if TYPE_CHECKING:
-    from splitbrain.commands.trial import TrialResult
+    from splitbrain.runner.trial import TrialResult
 
 
 _SEED_COUNT: Final = 1_000_000
@@ -95,7 +95,7 @@ def pytest_configure(config: pytest.Config) -> None:
     if config.getoption(
         "markers"
     ):  # only --markers prints them, and only it pays for the import
-        from splitbrain.commands.trial import ARGUMENTS
+        from splitbrain.runner.trial import ARGUMENTS
 
         arguments = ", ".join(["workload", "*", *list(ARGUMENTS)[1:], "expect"])
     config.addinivalue_line(
@@ -211,9 +211,9 @@ class Runner:
 
     def run(self, words: Mapping[str, Any]) -> TrialResult:
         __tracebackhide__ = True
-        from splitbrain.commands.trial import run_trial
         from splitbrain.errors import SplitbrainError, Unsupported
         from splitbrain.runner.run import Abandoned
+        from splitbrain.runner.trial import run_trial
         from splitbrain.unforeseen import tell_unforeseen
 
         substrate = self._item.config.getoption("--splitbrain-on")

@@ -12,12 +12,12 @@ from click.testing import Result
 
 from splitbrain.commands.drill.form import MalformedDrill
 from splitbrain.commands.drill.matrix import Catalogs, read_drill
-from splitbrain.commands.trial import run_trial
 from splitbrain.errors import Unsupported
 from splitbrain.history.op import Op
 from splitbrain.nemesis.base import ROLES
 from splitbrain.nemesis.follow_leader import exchange_names
 from splitbrain.results.runs import read_run
+from splitbrain.runner.trial import run_trial
 
 Invoke = Callable[..., Result]
 OneLine = Callable[[Result], str]

@@ -2,12 +2,12 @@
 
 import pytest
 
-from splitbrain.commands.trial import run_trial
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import MalformedFile, RequestError
 from splitbrain.history.op import NEMESIS
 from splitbrain.runner import catalog as catalogs
 from splitbrain.runner.script import find_operations
+from splitbrain.runner.trial import run_trial
 
 CATALOG = catalogs.builtin()
 

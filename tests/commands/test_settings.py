@@ -9,11 +9,11 @@ from typing import Any
 import pytest
 
 from splitbrain.commands.drill.matrix import Catalogs, read_drill
-from splitbrain.commands.trial import run_trial
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import RequestError
 from splitbrain.runner import catalog as catalogs
 from splitbrain.runner.specify import make_spec
+from splitbrain.runner.trial import run_trial
 
 
 @pytest.mark.parametrize(

@@ -14,13 +14,13 @@ from splitbrain.commands.shrink_lists import minimize
 from splitbrain.commands.shrink_nodes import SearchOnNodes
 from splitbrain.commands.shrink_search import Search
 from splitbrain.commands.shrink_test_file import python_test
-from splitbrain.commands.trial import run_trial
 from splitbrain.contracts.spec import ScheduledFault, ScriptedOperation, TestSpec
 from splitbrain.history.history import History
 from splitbrain.history.op import NEMESIS, Op
 from splitbrain.results.runs import read_run
 from splitbrain.runner import catalog as catalogs
 from splitbrain.runner.memory_run import run_in_memory
+from splitbrain.runner.trial import run_trial
 
 
 @given(st.sets(st.integers(0, 60), min_size=1, max_size=6), st.integers(61, 200))

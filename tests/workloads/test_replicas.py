@@ -11,12 +11,12 @@ from splitbrain.cluster.raft.core import Raft
 from splitbrain.cluster.raft.types import MessageKind, Role
 from splitbrain.cluster.storage.commands import DONE
 from splitbrain.cluster.store.peer import Peer
-from splitbrain.commands.trial import run_trial
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import RequestError, Unsupported
 from splitbrain.harness.generator import invocations
 from splitbrain.runner.catalog import builtin, resolve
 from splitbrain.runner.memory_run import run_in_memory
+from splitbrain.runner.trial import run_trial
 from splitbrain.systems.minitikv.system import Minitikv
 from splitbrain.workloads.replicas import FinalComparison
 
