@@ -32,7 +32,7 @@ from splitbrain.results.text import plural, shorten, visible
 from splitbrain.unforeseen import tell_unforeseen
 
 if TYPE_CHECKING:
-    from splitbrain.commands.check import Checked
+    from splitbrain.runner.check import Checked
     from splitbrain.runner.run import Finished
 
 STORE = click.option(

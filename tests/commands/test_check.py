@@ -374,8 +374,8 @@ def _verdict_of(data: bytes) -> tuple[object, ...]:
 def test_a_run_that_may_only_be_read_is_judged_all_the_same(
     invoke: Invoke, invalid_run: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    from splitbrain.commands import check as module
     from splitbrain.errors import HostError
+    from splitbrain.runner import check as module
 
     def refuse(*_: object) -> None:
         raise HostError("cannot write result.json: Read-only file system")

@@ -11,8 +11,8 @@ from typing import Any
 
 import pytest
 
-from splitbrain.commands.check import CheckOptions, check_path
 from splitbrain.runner.catalog import builtin
+from splitbrain.runner.check import CheckOptions, check_path
 
 Event = dict[str, Any]
 

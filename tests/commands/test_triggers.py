@@ -10,10 +10,10 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from splitbrain.commands.check import CheckOptions, check_path
 from splitbrain.contracts.spec import ScheduledFault, TestSpec
 from splitbrain.runner import triggers
 from splitbrain.runner.catalog import builtin
+from splitbrain.runner.check import CheckOptions, check_path
 from splitbrain.runner.run import Finished, run_spec
 
 SECOND = 1_000_000_000

@@ -7,7 +7,6 @@ from pathlib import Path
 import msgspec
 
 from splitbrain.checkers.verdict import Result
-from splitbrain.commands.check import CheckOptions, check_path
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.history.history import History
 from splitbrain.history.op import NEMESIS, Op
@@ -22,6 +21,7 @@ from splitbrain.results.sites import (
     sites_of,
 )
 from splitbrain.runner.catalog import builtin
+from splitbrain.runner.check import CheckOptions, check_path
 
 SPEC = TestSpec(
     workload="append",

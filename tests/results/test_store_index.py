@@ -16,7 +16,6 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from splitbrain.commands.check import CheckOptions, check_path
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.results.ci import CiJob
 from splitbrain.results.drill.record import DrillRecord, RunRecord, ScenarioRecord
@@ -25,6 +24,7 @@ from splitbrain.results.runs import at_work, create_run, write_result
 from splitbrain.results.store_index import StoreEntry, StoreIndex, walk
 from splitbrain.results.store_index.query import BadQuery, parse
 from splitbrain.runner.catalog import builtin
+from splitbrain.runner.check import CheckOptions, check_path
 from splitbrain.runner.run import run_spec
 
 WORDS = ("stale", "read", "of", "key", "lost", "write", "7", "17")
