@@ -303,7 +303,7 @@ def check(
     """
     start_s = time.monotonic()
     from splitbrain.cli_check import Request, check_paths
-    from splitbrain.commands.check_options import CheckOptions
+    from splitbrain.runner.check_options import CheckOptions
     from splitbrain.runner.judge import worst_exit
 
     if arguments["report"] is not None and len(paths) > 1:

@@ -19,12 +19,12 @@ from typing import Any, Final
 import msgspec
 
 from splitbrain.checkers.verdict import VALID
-from splitbrain.commands.check_options import CheckOptions
 from splitbrain.errors import HostError
 from splitbrain.printing import checked_row, error_row, explain
 from splitbrain.runner import catalog as catalogs
 from splitbrain.runner.catalog import Catalog
 from splitbrain.runner.check import check_path
+from splitbrain.runner.check_options import CheckOptions
 from splitbrain.runner.judge import EXIT_CODES
 
 _ALONE_S: Final = 1.0

@@ -17,15 +17,6 @@ from splitbrain.checkers.isolation.appends import NoTransactions
 from splitbrain.checkers.isolation.levels import level_of, strongest, weaker
 from splitbrain.checkers.linearizable.checker import LinearizableChecker
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Result
-from splitbrain.commands.check_options import (
-    CheckOptions,
-    changes_claim,
-    checks_linearizability,
-    flag,
-    reject_file_options,
-    run_checkers,
-    with_one_level,
-)
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import BadOperation, HostError, MalformedFile, RequestError
 from splitbrain.history import formats
@@ -49,6 +40,15 @@ from splitbrain.results.run_result import (
 from splitbrain.results.runs import StoredRun, is_run, read_run, read_spec, write_result
 from splitbrain.results.verdict_text import verdict_sentence
 from splitbrain.runner.catalog import Catalog, parts_of
+from splitbrain.runner.check_options import (
+    CheckOptions,
+    changes_claim,
+    checks_linearizability,
+    flag,
+    reject_file_options,
+    run_checkers,
+    with_one_level,
+)
 from splitbrain.runner.judge import applicable_options, judge_history, judge_run, make_checker
 from splitbrain.runner.limits import enforced, rare_garbage_collection
 
