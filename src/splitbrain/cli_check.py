@@ -133,7 +133,7 @@ def _catalog(load: tuple[str, ...]) -> Catalog:
 
 def _check_in_processes(paths: Sequence[Path], request: Request) -> Iterator[PathReport]:
     from splitbrain.commands.drill.jobs import jobs_here
-    from splitbrain.commands.worker_process import ProcessPool
+    from splitbrain.runner.pool import ProcessPool
 
     encoded_request = msgspec.json.encode(
         request
@@ -174,7 +174,7 @@ def serve(fd: int) -> None:
     """
     from multiprocessing.connection import Connection
 
-    from splitbrain.commands.worker_process import requests_of
+    from splitbrain.runner.pool import requests_of
 
     connection = Connection(fd)
     requests = requests_of(connection, tuple[bytes, bytes])

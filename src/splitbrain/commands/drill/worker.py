@@ -19,8 +19,8 @@ import msgspec
 from splitbrain.commands.drill.in_process import Stop, rerun_command_here, run_here
 from splitbrain.commands.drill.matrix import Catalogs, Scenario
 from splitbrain.commands.drill.run_outcome import RunOutcome, make_run
-from splitbrain.commands.worker_process import requests_of
 from splitbrain.harness.driver import Progress
+from splitbrain.runner.pool import requests_of
 
 _PROGRESS_INTERVAL_S = 0.1
 """The shortest interval between two reports of a run's progress."""

@@ -24,9 +24,9 @@ from splitbrain.commands.drill.in_process import Stop
 from splitbrain.commands.drill.plan import Plan, estimate_s
 from splitbrain.commands.drill.run_outcome import RerunCommand, RunOutcome, outcome_of_error
 from splitbrain.commands.drill.worker import InProgress, Message, Ready, RunRequest, Started
-from splitbrain.commands.worker_process import WorkerProcess
 from splitbrain.errors import HostError
 from splitbrain.results.runs import point_latest
+from splitbrain.runner.pool import WorkerProcess
 from splitbrain.substrates.tools.child import describe_exit
 
 WORTH_S = 5.0

@@ -18,9 +18,9 @@ from typing import Final
 import msgspec
 
 import splitbrain
-from splitbrain.commands.worker_process import WorkerProcess, requests_of
 from splitbrain.errors import PluginError, is_user_file
 from splitbrain.runner.plugins import load_module
+from splitbrain.runner.pool import WorkerProcess, requests_of
 
 _PACKAGE: Final = Path(splitbrain.__file__).parent
 

@@ -17,9 +17,9 @@ import msgspec
 from splitbrain.checkers.verdict import INVALID
 from splitbrain.commands.drill.matrix import Catalogs
 from splitbrain.commands.hunt.tasks import Outcome, RunSpec, Task, outcome_of_error, perform
-from splitbrain.commands.worker_process import ProcessPool, requests_of
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import HostError
+from splitbrain.runner.pool import ProcessPool, requests_of
 from splitbrain.runner.run import Abandoned, Finished
 from splitbrain.substrates.tools.child import describe_exit
 
