@@ -135,7 +135,7 @@ def run(as_json: bool, store: Path, test_count: int, dry_run: bool, **settings: 
 
 def _print_dry_run(test: Any, *, as_json: bool) -> None:
     """Print the commands that would be run, or the spec if the test runs no commands."""
-    from splitbrain.commands.rehearse import rehearse
+    from splitbrain.runner.dry_run import rehearse
 
     lines = rehearse(test)
     if as_json and lines is not None:
