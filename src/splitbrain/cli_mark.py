@@ -21,7 +21,7 @@ def mark(run: Path, fault: str, command: tuple[str, ...], over: bool) -> None:
 
     It lasts as long as COMMAND runs, or until you end it with --over.
     """
-    from splitbrain.commands.mark import begin, during, end
+    from splitbrain.runner.marks import begin, during, end
 
     if command and over:
         raise RequestError("a command ends its mark by itself; leave --over out")

@@ -9,9 +9,9 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from splitbrain.commands import mark
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import HostError, RequestError
+from splitbrain.runner import marks as mark
 
 
 def run_directory(path: Path, substrate: str = "local") -> Path:

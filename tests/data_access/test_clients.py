@@ -24,8 +24,8 @@ from splitbrain.cluster import connect
 from splitbrain.cluster.messages.pd import GetRegion
 from splitbrain.cluster.mvcc.codec import encode_key
 from splitbrain.cluster.rpc.grpc_caller import GrpcCaller
-from splitbrain.commands import mark
 from splitbrain.data_access.tables import Tables
+from splitbrain.runner import marks as mark
 from splitbrain.substrates.heal import heal
 from tests.cluster.rpc.processes import find_port
 

@@ -22,7 +22,6 @@ import msgspec
 from splitbrain.checkers.bands import fault_bands, overlap
 from splitbrain.checkers.phases import phase_marks
 from splitbrain.checkers.verdict import INVALID, Result, Verdict
-from splitbrain.commands.mark import marks_of
 from splitbrain.commands.signals import Signals
 from splitbrain.contracts.journal import Journal, NullJournal
 from splitbrain.contracts.spec import TestSpec
@@ -46,6 +45,7 @@ from splitbrain.runner.catalog import RUN_OPTIONS, Catalog, Parts, resolve
 from splitbrain.runner.cause import cause_of
 from splitbrain.runner.judge import EXIT_CODES, judge_run
 from splitbrain.runner.limits import rare_garbage_collection
+from splitbrain.runner.marks import marks_of
 from splitbrain.runner.report import write_run_report
 from splitbrain.runner.specify import rerun_command
 from splitbrain.runner.stop_on_anomaly import StopOnAnomaly, register_of
