@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 from click.testing import Result
 
-from splitbrain.commands.signals import Signals
+from splitbrain.env.signals import Signals
 
 Invoke = Callable[..., Result]
 WaitFor = Callable[..., None]

@@ -30,7 +30,6 @@ import msgspec
 
 from splitbrain.cluster.config import StoreConfig
 from splitbrain.cluster.pd.config import PdConfig
-from splitbrain.commands.signals import Signals
 from splitbrain.commands.up_status import (
     ClusterStatus,
     cluster_status,
@@ -42,6 +41,7 @@ from splitbrain.contracts.testbed import Node, RunInfo, Testbed
 from splitbrain.data_access.serving import ServerOptions, serving
 from splitbrain.env.random import Random
 from splitbrain.env.real import RealPacer
+from splitbrain.env.signals import Signals
 from splitbrain.errors import CannotError, HostError, NodeFailed, RequestError, Unsupported
 from splitbrain.nesting import decode_record
 from splitbrain.substrates.heal import heal

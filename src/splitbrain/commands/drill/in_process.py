@@ -9,8 +9,8 @@ from types import FrameType
 from typing import Any
 
 from splitbrain.commands.drill.matrix import Catalogs
-from splitbrain.commands.signals import take_signals
 from splitbrain.contracts.spec import TestSpec
+from splitbrain.env.signals import take_signals
 from splitbrain.runner.catalog import make_system
 from splitbrain.runner.run import Finished, run_spec
 from splitbrain.runner.specify import rerun_command
@@ -19,7 +19,7 @@ from splitbrain.runner.specify import rerun_command
 class Stop:
     """A context for the time between two runs: after SIGINT or SIGTERM no run starts.
 
-    During a run ``commands.signals`` handles them.  A signal that comes just before its handler is
+    During a run ``env.signals`` handles them.  A signal that comes just before its handler is
     installed is passed on to it; otherwise the user would wait for a whole run.
 
     Attributes:
