@@ -16,8 +16,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from splitbrain.cli import main
+from splitbrain.env.nesting import DEPTH_MAX, NestedTooDeeply, check_json_depth, parse_toml
 from splitbrain.errors import MalformedFile, Undecodable
-from splitbrain.nesting import DEPTH_MAX, NestedTooDeeply, check_json_depth, parse_toml
 from splitbrain.systems.values import decoded
 
 DEPTHS = (300, 100_000)

@@ -15,8 +15,8 @@ import msgspec
 
 import splitbrain
 from splitbrain.contracts.settings import SETTINGS
+from splitbrain.env.nesting import NestedTooDeeply, check_json_depth
 from splitbrain.errors import RequestError
-from splitbrain.nesting import NestedTooDeeply, check_json_depth
 from splitbrain.printing import (
     JSON,
     LOAD,

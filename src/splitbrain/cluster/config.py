@@ -21,8 +21,8 @@ from typing import Any
 import msgspec
 
 from splitbrain.cluster.raft.types import ASSERTIONS, RaftConfig
+from splitbrain.env.nesting import decode_record
 from splitbrain.errors import RequestError, UnknownName
-from splitbrain.nesting import decode_record
 
 LEASE_MARGIN = 1.1
 """A follower must refuse to vote for a tenth longer than the lease, whatever the clocks do."""

@@ -55,9 +55,9 @@ from splitbrain.cluster.storage.records import CorruptLog
 from splitbrain.env import Shell
 from splitbrain.env.control import ControlServer
 from splitbrain.env.control_verbs import Verbs
+from splitbrain.env.nesting import decode_record
 from splitbrain.env.real import RealEnv, crash, reuse_large_blocks
 from splitbrain.errors import RequestError, SplitbrainError
-from splitbrain.nesting import decode_record
 
 EXIT_MALFORMED = 2
 EXIT_DISK = 74

@@ -15,11 +15,11 @@ from typing import Any, Final
 import msgspec
 
 from splitbrain.checkers.replicas import REPLICAS
+from splitbrain.env.nesting import NestedTooDeeply, check_json_depth
 from splitbrain.errors import RequestError
 from splitbrain.history.edn_ops import MARK
 from splitbrain.history.history import History, freeze
 from splitbrain.history.op import NEMESIS, Op
-from splitbrain.nesting import NestedTooDeeply, check_json_depth
 
 HARNESS: Final = frozenset({REPLICAS, "dump", "phase", "probes"})
 """The harness's own operations."""

@@ -39,11 +39,11 @@ from splitbrain.commands.up_status import (
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.testbed import Node, RunInfo, Testbed
 from splitbrain.data_access.serving import ServerOptions, serving
+from splitbrain.env.nesting import decode_record
 from splitbrain.env.random import Random
 from splitbrain.env.real import RealPacer
 from splitbrain.env.signals import Signals
 from splitbrain.errors import CannotError, HostError, NodeFailed, RequestError, Unsupported
-from splitbrain.nesting import decode_record
 from splitbrain.substrates.heal import heal
 from splitbrain.substrates.journal import FileJournal
 from splitbrain.substrates.local import LocalSubstrate

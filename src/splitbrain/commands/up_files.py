@@ -13,9 +13,9 @@ from typing import Any
 import msgspec
 
 from splitbrain.contracts.toml_lines import line_index, line_of
+from splitbrain.env.nesting import decode_record
 from splitbrain.errors import MalformedFile, RequestError
 from splitbrain.history.text import read_text
-from splitbrain.nesting import decode_record
 from splitbrain.reconcile.spec import ClusterSpec, InvalidSpec, check_change
 from splitbrain.reconcile.state import ClusterState
 

@@ -33,6 +33,7 @@ from typing import Any, Final, cast
 
 import msgspec
 
+from splitbrain.env.nesting import check_json_depth
 from splitbrain.history.edn_data import (
     EdnError,
     EdnList,
@@ -45,7 +46,6 @@ from splitbrain.history.edn_data import (
     quoted,
 )
 from splitbrain.history.op import NEMESIS, Op, OpType
-from splitbrain.nesting import check_json_depth
 
 MARK: Final = "edn"
 """The entry of ``ext`` with the original text, if the op would be written differently."""

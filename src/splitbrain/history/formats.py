@@ -12,6 +12,7 @@ from typing import Any, Final
 
 import msgspec
 
+from splitbrain.env.nesting import refuse_deep_nesting
 from splitbrain.errors import MalformedFile, RequestError, UnknownName
 from splitbrain.history.copies import plain_file
 from splitbrain.history.edn import gather_edn
@@ -32,7 +33,6 @@ from splitbrain.history.jsonl import gather
 from splitbrain.history.op import Op
 from splitbrain.history.plume import START, gather_plume, without_real_time
 from splitbrain.history.text import head_of
-from splitbrain.nesting import refuse_deep_nesting
 
 PLUME: Final = "plume"
 _KV_LINE: Final = re.compile(r"\{:process\b.*:f :(?:get|put|append)\b.*:key ")

@@ -23,6 +23,7 @@ from typing import Any, BinaryIO, Final
 
 import msgspec
 
+from splitbrain.env.nesting import DEPTH_MAX, NestedTooDeeply, check_json_depth
 from splitbrain.errors import HostError, MalformedFile
 from splitbrain.history.event_order import FileEvents, LineAt, order_events
 from splitbrain.history.foreign_json import gather_foreign, value_start
@@ -30,7 +31,6 @@ from splitbrain.history.foreign_times import find_time_field, set_times
 from splitbrain.history.history import History
 from splitbrain.history.op import Op
 from splitbrain.history.text import read_utf8, utf8_of
-from splitbrain.nesting import DEPTH_MAX, NestedTooDeeply, check_json_depth
 
 
 class _HistoryObject(msgspec.Struct):

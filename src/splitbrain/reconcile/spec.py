@@ -43,9 +43,9 @@ from msgspec import Meta
 from splitbrain.cluster.client.options import TxnOptions
 from splitbrain.contracts.durations import duration_s, size_bytes
 from splitbrain.contracts.toml_lines import TomlPath, line_index, line_of
+from splitbrain.env.nesting import parse_toml
 from splitbrain.errors import MalformedFile, RequestError
 from splitbrain.history.text import read_text
-from splitbrain.nesting import parse_toml
 
 Count = Annotated[int, Meta(ge=1, le=99)]
 Cpus = Annotated[float, Meta(ge=0)]

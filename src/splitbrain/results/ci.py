@@ -18,7 +18,7 @@ from pathlib import Path
 
 import msgspec
 
-from splitbrain.nesting import decode_record
+from splitbrain.env.nesting import decode_record
 
 FILE = "ci.json"
 _COMMIT = re.compile(r"[0-9a-fA-F]{7,64}")

@@ -30,8 +30,8 @@ from typing import TypeVar
 import msgspec
 
 from splitbrain.checkers.verdict import Verdict
+from splitbrain.env.nesting import decode_record
 from splitbrain.errors import MalformedFile, NewerStore
-from splitbrain.nesting import decode_record
 from splitbrain.results.drill.record import DrillRecord
 from splitbrain.results.experiment.record import EXPERIMENTS, ExperimentRecord
 from splitbrain.results.runs import began_s, is_run, read_spec

@@ -29,11 +29,11 @@ import msgspec
 
 from splitbrain.checkers.verdict import Result
 from splitbrain.contracts.spec import FORMAT, ScheduledFault, TestSpec
+from splitbrain.env.nesting import NestedTooDeeply, decode_record, refuse_deep_nesting
 from splitbrain.errors import HostError, MalformedFile, NewerStore
 from splitbrain.history.history import History
 from splitbrain.history.jsonl import JsonlWriter, read_history
 from splitbrain.history.op import NEMESIS, Op
-from splitbrain.nesting import NestedTooDeeply, decode_record, refuse_deep_nesting
 from splitbrain.results.ci import FILE as CI_FILE
 from splitbrain.results.ci import CiJob, read_ci_job
 from splitbrain.results.run_result import RunResult

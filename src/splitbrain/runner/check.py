@@ -18,6 +18,7 @@ from splitbrain.checkers.isolation.levels import level_of, strongest, weaker
 from splitbrain.checkers.linearizable.checker import LinearizableChecker
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Result
 from splitbrain.contracts.spec import TestSpec
+from splitbrain.env.nesting import refuse_deep_nesting
 from splitbrain.errors import BadOperation, HostError, MalformedFile, RequestError
 from splitbrain.history import formats
 from splitbrain.history.contradictions import (
@@ -30,7 +31,6 @@ from splitbrain.history.formats import Recorded
 from splitbrain.history.history import History
 from splitbrain.history.jepsen_store import find_test, latest_test
 from splitbrain.history.op import Op
-from splitbrain.nesting import refuse_deep_nesting
 from splitbrain.results.overview import with_overview
 from splitbrain.results.run_result import (
     complete_result,

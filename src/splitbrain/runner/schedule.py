@@ -31,6 +31,7 @@ from splitbrain.contracts.fault import Fault
 from splitbrain.contracts.spec import LeftOut, ScheduledFault, TestSpec
 from splitbrain.contracts.system import System, fault_model_of
 from splitbrain.contracts.test import Test
+from splitbrain.env.nesting import limit_depth, refuse_deep_nesting
 from splitbrain.errors import (
     HarnessError,
     MalformedFile,
@@ -49,7 +50,6 @@ from splitbrain.nemesis.faults.partition import (
     explicit_cut,
 )
 from splitbrain.nemesis.moments import MOMENT_PARAMETERS, can_strike, moments, names_of
-from splitbrain.nesting import limit_depth, refuse_deep_nesting
 from splitbrain.results.runs import read_spec
 from splitbrain.runner.catalog import Catalog, abilities, excluded_faults
 

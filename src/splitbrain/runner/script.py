@@ -25,6 +25,7 @@ import msgspec
 from splitbrain.checkers.phases import phase_marks
 from splitbrain.contracts.spec import ScriptedOperation
 from splitbrain.contracts.workload import Workload
+from splitbrain.env.nesting import limit_depth, refuse_deep_nesting
 from splitbrain.errors import MalformedFile, RequestError, UnknownName
 from splitbrain.harness.generator.simulate import invocations
 from splitbrain.harness.generator.threads import clients
@@ -33,7 +34,6 @@ from splitbrain.history.history import History
 from splitbrain.history.jsonl import read_history
 from splitbrain.history.op import NEMESIS
 from splitbrain.history.text import read_utf8
-from splitbrain.nesting import limit_depth, refuse_deep_nesting
 from splitbrain.results.runs import read_spec
 
 _COLUMNS = ("time", "worker", "f", "key", "value", "index")

@@ -24,8 +24,8 @@ from starlette.requests import Request
 from starlette.responses import FileResponse, RedirectResponse, Response
 from starlette.routing import Route
 
+from splitbrain.env.nesting import refuse_deep_nesting
 from splitbrain.errors import MalformedFile, SplitbrainError
-from splitbrain.nesting import refuse_deep_nesting
 from splitbrain.results.compare import compare_runs, comparison_page
 from splitbrain.results.store_index.entry import StoreEntry
 from splitbrain.results.store_index.index import SearchPage, StoreIndex

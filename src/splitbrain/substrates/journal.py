@@ -33,8 +33,8 @@ from typing import Any
 
 import msgspec
 
+from splitbrain.env.nesting import decode_record
 from splitbrain.errors import HostError, NewerStore
-from splitbrain.nesting import decode_record
 from splitbrain.substrates.tools import procfs
 
 FAIL_AT = "SPLITBRAIN_FAIL_AT_JOURNAL"

@@ -16,8 +16,8 @@ from typing import Any, Final
 
 import msgspec
 
+from splitbrain.env.nesting import NestedTooDeeply, decode_json
 from splitbrain.errors import UNTOLD, Definite, HarnessError, ReplyTooDeep, Undetermined
-from splitbrain.nesting import NestedTooDeeply, decode_json
 
 _EXCERPT_MAX: Final = 200
 

@@ -6,8 +6,8 @@ from typing import Any
 
 import msgspec
 
+from splitbrain.env.nesting import decode_json
 from splitbrain.errors import Undecodable
-from splitbrain.nesting import decode_json
 
 
 def encoded(value: Any) -> bytes:

@@ -48,9 +48,9 @@ from msgspec import Meta
 
 from splitbrain.contracts.settings import DEFAULTS, SETTINGS, Amount, StrTuple, convert
 from splitbrain.contracts.toml_lines import TomlPath, line_index, line_of
+from splitbrain.env.nesting import parse_toml
 from splitbrain.errors import RequestError, UnknownName
 from splitbrain.history.text import read_text
-from splitbrain.nesting import parse_toml
 from splitbrain.results.drill.record import Expect
 from splitbrain.runner.specify import faults_of
 

@@ -23,9 +23,9 @@ from typing import Any
 import msgspec
 
 from splitbrain.contracts.toml_lines import line_index, line_of
+from splitbrain.env.nesting import parse_toml
 from splitbrain.errors import HostError, MalformedFile
 from splitbrain.history.text import read_text
-from splitbrain.nesting import parse_toml
 from splitbrain.results.runs import locked, write_bytes
 
 PASSES_TO_FORGET = 5

@@ -16,8 +16,8 @@ from typing import Any
 import msgspec
 
 from splitbrain.commands.hunt.findings import Knowledge
+from splitbrain.env.nesting import decode_record
 from splitbrain.errors import HostError, MalformedFile, NewerStore
-from splitbrain.nesting import decode_record
 from splitbrain.results.runs import locked, write_bytes
 
 FORMAT = 1

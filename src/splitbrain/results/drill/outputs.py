@@ -20,8 +20,8 @@ from typing import Any
 
 import msgspec
 
+from splitbrain.env.nesting import decode_record
 from splitbrain.errors import HostError, MalformedFile
-from splitbrain.nesting import decode_record
 from splitbrain.results.drill.index import EarlierDrill, index_page
 from splitbrain.results.drill.junit import junit
 from splitbrain.results.drill.record import DrillRecord

@@ -14,8 +14,8 @@ from typing import Any, Final, TypeVar
 import msgspec
 
 from splitbrain.contracts.spec import TestSpec
+from splitbrain.env.nesting import decode_record
 from splitbrain.errors import MalformedFile, NewerStore
-from splitbrain.nesting import decode_record
 from splitbrain.results.ci import FILE as CI_FILE
 from splitbrain.results.ci import read_ci_job
 from splitbrain.results.drill.cases import headline, is_in_shard, outcome

@@ -31,8 +31,8 @@ from splitbrain.contracts.seen import NodeCrash
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.testbed import Links, Net, RunInfo
 from splitbrain.env import Caller
+from splitbrain.env.nesting import decode_json
 from splitbrain.errors import HostError, RequestError, UnknownName
-from splitbrain.nesting import decode_json
 from splitbrain.substrates.real.node import Host, Paths, RealNode
 from splitbrain.substrates.tools.private import make_private, private_path, remove_private
 

@@ -15,8 +15,8 @@ from typing import Any
 
 import msgspec
 
+from splitbrain.env.nesting import NestedTooDeeply, decode_json
 from splitbrain.errors import Definite, HarnessError, ReplyTooDeep, Undetermined
-from splitbrain.nesting import NestedTooDeeply, decode_json
 from splitbrain.systems.maelstrom.services import Body, Service
 
 _RECONNECT_S = 0.05

@@ -9,7 +9,7 @@ depth of a text is measured before it is parsed, in linear time.
     >>> decode_json("[" * 1000 + "]" * 1000)
     Traceback (most recent call last):
     ...
-    splitbrain.nesting.NestedTooDeeply: a value is nested too deeply (more than 200 levels)
+    splitbrain.env.nesting.NestedTooDeeply: a value is nested too deeply (more than 200 levels)
 """
 
 from __future__ import annotations
