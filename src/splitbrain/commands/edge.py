@@ -22,11 +22,11 @@ from splitbrain.cluster.edge.proxy import EdgeOptions, EdgeProxy
 from splitbrain.cluster.edge.queue import Queue
 from splitbrain.cluster.rpc.tls import Tls
 from splitbrain.commands.edge_http import application
+from splitbrain.env.http_server import listen, uvicorn_config
 from splitbrain.env.real import RealPacer
 from splitbrain.env.signals import Signals
 from splitbrain.env.tasks import end_tasks
 from splitbrain.errors import HostError, RequestError
-from splitbrain.http_server import listen, uvicorn_config
 
 
 def serve_edge(

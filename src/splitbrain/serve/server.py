@@ -15,8 +15,8 @@ from urllib.parse import urlencode
 import msgspec
 import uvicorn
 
+from splitbrain.env.http_server import listen, uvicorn_config
 from splitbrain.errors import HostError, RequestError
-from splitbrain.http_server import listen, uvicorn_config
 from splitbrain.results.store_index.index import StoreIndex
 from splitbrain.serve.application import StoreViews, application
 from splitbrain.serve.guards import TOKEN, Access, is_loopback
