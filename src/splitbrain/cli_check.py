@@ -132,7 +132,7 @@ def _catalog(load: tuple[str, ...]) -> Catalog:
 
 
 def _check_in_processes(paths: Sequence[Path], request: Request) -> Iterator[PathReport]:
-    from splitbrain.commands.drill.jobs import jobs_here
+    from splitbrain.campaigns.drill.jobs import jobs_here
     from splitbrain.runner.pool import ProcessPool
 
     encoded_request = msgspec.json.encode(

@@ -104,9 +104,9 @@ def hunt(
     Exit code: 0 nothing found; 1 a run failed; 4 runs broke, or this cannot be hunted; 3 clients
     were not served again, or no run was decided.
     """
-    from splitbrain.commands.drill.in_process import Stop, run_here
-    from splitbrain.commands.drill.jobs import jobs_here
-    from splitbrain.commands.drill.matrix import Catalogs
+    from splitbrain.campaigns.drill.in_process import Stop, run_here
+    from splitbrain.campaigns.drill.jobs import jobs_here
+    from splitbrain.campaigns.drill.matrix import Catalogs
     from splitbrain.commands.hunt.campaign import write_page
     from splitbrain.commands.hunt.dask_workers import DaskWorkers
     from splitbrain.commands.hunt.execution import Hunt, Request
@@ -207,9 +207,9 @@ def selftest(
 
     Exit code: 0 all were found; 1 one was missed; 3 the campaign was ended early.
     """
-    from splitbrain.commands.drill.in_process import Stop
-    from splitbrain.commands.drill.jobs import jobs_here
-    from splitbrain.commands.drill.matrix import Catalogs
+    from splitbrain.campaigns.drill.in_process import Stop
+    from splitbrain.campaigns.drill.jobs import jobs_here
+    from splitbrain.campaigns.drill.matrix import Catalogs
     from splitbrain.commands.hunt.execution import Hunt
     from splitbrain.commands.hunt.selftest import bugs_named, hunt_each, selftest_exit
     from splitbrain.commands.hunt.target import Target

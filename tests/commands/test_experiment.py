@@ -10,8 +10,8 @@ import pytest
 from click.testing import CliRunner
 from jsonschema import Draft202012Validator
 
+from splitbrain.campaigns.drill.matrix import Catalogs, shipped
 from splitbrain.cli import main
-from splitbrain.commands.drill.matrix import Catalogs, shipped
 from splitbrain.commands.experiment.execution import plan_of
 from splitbrain.commands.experiment.form import read_experiment
 from splitbrain.results.drill.record import RunRecord

@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 from click.testing import Result
 
-from splitbrain.commands.drill.form import MalformedDrill
-from splitbrain.commands.drill.matrix import Catalogs, read_drill
+from splitbrain.campaigns.drill.form import MalformedDrill
+from splitbrain.campaigns.drill.matrix import Catalogs, read_drill
 from splitbrain.errors import Unsupported
 from splitbrain.history.op import Op
 from splitbrain.nemesis.base import ROLES

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from splitbrain.commands.drill.matrix import Catalogs, read_drill
+from splitbrain.campaigns.drill.matrix import Catalogs, read_drill
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import RequestError
 from splitbrain.runner import catalog as catalogs

@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from splitbrain.commands.drill.form import read_form
-from splitbrain.commands.drill.seeds import read_seeds
+from splitbrain.campaigns.drill.form import read_form
+from splitbrain.campaigns.drill.seeds import read_seeds
 from splitbrain.errors import RequestError
 from splitbrain.history.formats import read
 from splitbrain.runner.schedule import find_schedule

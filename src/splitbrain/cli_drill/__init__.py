@@ -80,11 +80,11 @@ def drill(file: Path, as_json: bool, dry_run: bool, jobs: int | None, **argument
     Exit code: 0 all as expected; 1 one was not; 4 one could not be run; 2 the file is malformed;
     3 one was left undecided.
     """
+    from splitbrain.campaigns.drill.execution import Request, perform, prepare
+    from splitbrain.campaigns.drill.form import MalformedDrill
+    from splitbrain.campaigns.drill.jobs import jobs_here
+    from splitbrain.campaigns.drill.matrix import Catalogs
     from splitbrain.cli_drill.screen import Screen, print_plan
-    from splitbrain.commands.drill.execution import Request, perform, prepare
-    from splitbrain.commands.drill.form import MalformedDrill
-    from splitbrain.commands.drill.jobs import jobs_here
-    from splitbrain.commands.drill.matrix import Catalogs
     from splitbrain.contracts.durations import duration_s, shard_of
 
     request = Request(

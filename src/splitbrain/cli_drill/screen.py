@@ -8,6 +8,9 @@ from typing import Any
 
 import click
 
+from splitbrain.campaigns.drill.execution import DrillResult
+from splitbrain.campaigns.drill.plan import Plan
+from splitbrain.campaigns.drill.runner import RunReport
 from splitbrain.cli_drill.words import (
     drill_row,
     plain_table,
@@ -17,9 +20,6 @@ from splitbrain.cli_drill.words import (
     seeds_text,
     summary,
 )
-from splitbrain.commands.drill.execution import DrillResult
-from splitbrain.commands.drill.plan import Plan
-from splitbrain.commands.drill.runner import RunReport
 from splitbrain.contracts.durations import duration_words
 from splitbrain.live import LiveLine
 

@@ -8,9 +8,9 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.commands.drill.execution import DrillResult
-from splitbrain.commands.drill.plan import Plan, Turn, estimate_s
-from splitbrain.commands.drill.verdicts import ANOTHER_SHARD
+from splitbrain.campaigns.drill.execution import DrillResult
+from splitbrain.campaigns.drill.plan import Plan, Turn, estimate_s
+from splitbrain.campaigns.drill.verdicts import ANOTHER_SHARD
 from splitbrain.contracts.durations import duration_words, size_words
 from splitbrain.printing import aligned
 from splitbrain.results.drill.record import ScenarioRecord

@@ -42,10 +42,10 @@ def experiment(
     Exit code: 0 every history is as expected, whether or not the claim holds; 1 one is not; 4 one
     could not be run; 2 the file is malformed; 3 one was left undecided.
     """
+    from splitbrain.campaigns.drill.form import MalformedDrill
+    from splitbrain.campaigns.drill.jobs import jobs_here
+    from splitbrain.campaigns.drill.matrix import Catalogs, name_of, shipped
     from splitbrain.cli_experiment.screen import Screen, plan_row, print_plan
-    from splitbrain.commands.drill.form import MalformedDrill
-    from splitbrain.commands.drill.jobs import jobs_here
-    from splitbrain.commands.drill.matrix import Catalogs, name_of, shipped
     from splitbrain.commands.experiment.execution import perform, plan_of
     from splitbrain.commands.experiment.form import read_experiment
     from splitbrain.results.experiment.claims import read_claims, write_claims

@@ -8,9 +8,9 @@ from typing import Any
 
 import click
 
+from splitbrain.campaigns.drill.plan import Plan
 from splitbrain.cli_drill.screen import Screen as DrillScreen
 from splitbrain.cli_drill.words import plan_text, seeds_text
-from splitbrain.commands.drill.plan import Plan
 from splitbrain.commands.experiment.execution import plan_of, setting_words
 from splitbrain.commands.experiment.form import Experiment
 from splitbrain.printing import aligned

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from splitbrain import nemesis
+from splitbrain.campaigns.drill.matrix import shipped
 from splitbrain.cluster.failpoints import PD_POINTS, STORE_POINTS
-from splitbrain.commands.drill.matrix import shipped
 from splitbrain.contracts.settings import SETTINGS
 from splitbrain.contracts.system import Bug, System, with_defaults
 from splitbrain.env.places import Place

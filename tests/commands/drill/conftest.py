@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
+from splitbrain.campaigns.drill.matrix import Drill, Scenario
 from splitbrain.checkers.verdict import Anomaly, Result, Verdict
-from splitbrain.commands.drill.matrix import Drill, Scenario
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.runner.run import Finished
 

@@ -12,9 +12,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from splitbrain.commands.drill.form import MalformedDrill
-from splitbrain.commands.drill.matrix import Catalogs, Drill, read_drill
-from splitbrain.commands.drill.plan import make_plan
+from splitbrain.campaigns.drill.form import MalformedDrill
+from splitbrain.campaigns.drill.matrix import Catalogs, Drill, read_drill
+from splitbrain.campaigns.drill.plan import make_plan
 from splitbrain.contracts.toml_lines import line_index
 
 Write = Callable[[str], Path]

@@ -7,7 +7,7 @@ from typing import Any
 from hypothesis import given
 from hypothesis import strategies as st
 
-from splitbrain.commands.drill.plan import Pace, Turn, estimate_s, make_plan
+from splitbrain.campaigns.drill.plan import Pace, Turn, estimate_s, make_plan
 
 SECONDS = st.lists(
     st.tuples(st.sampled_from(["sim", "local"]), st.floats(1, 600), st.integers(1, 20)),

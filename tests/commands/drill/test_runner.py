@@ -9,17 +9,17 @@ from typing import Any
 import msgspec
 import pytest
 
-from splitbrain.commands.drill.form import Accept
-from splitbrain.commands.drill.plan import make_plan
-from splitbrain.commands.drill.runner import (
+from splitbrain.campaigns.drill.form import Accept
+from splitbrain.campaigns.drill.plan import make_plan
+from splitbrain.campaigns.drill.runner import (
     DrillSettings,
     Effects,
     RunReport,
     run_drill,
     save_record,
 )
-from splitbrain.commands.drill.seeds import SeedFile, read_seeds
-from splitbrain.commands.drill.verdicts import exit_code
+from splitbrain.campaigns.drill.seeds import SeedFile, read_seeds
+from splitbrain.campaigns.drill.verdicts import exit_code
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import HarnessError, HostError, RequestError
 from splitbrain.results.drill.outputs import read_drill_record

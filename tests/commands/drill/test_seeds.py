@@ -12,7 +12,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from splitbrain.commands.drill.seeds import (
+from splitbrain.campaigns.drill.seeds import (
     PASSES_TO_FORGET,
     FailingSeed,
     SeedFile,
@@ -86,7 +86,7 @@ def test_what_people_write_is_kept(tmp_path: Path) -> None:
 WRITER = """
 import sys
 from pathlib import Path
-from splitbrain.commands.drill.seeds import SeedFile, SeedOutcome
+from splitbrain.campaigns.drill.seeds import SeedFile, SeedOutcome
 file = SeedFile(Path(sys.argv[1]), "smoke")
 sys.stdin.readline()
 for seed in range(int(sys.argv[2]), int(sys.argv[3])):

@@ -9,9 +9,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from splitbrain.checkers.verdict import Anomaly, Result
-from splitbrain.commands.drill.form import Accept
-from splitbrain.commands.drill.verdicts import (
+from splitbrain.campaigns.drill.form import Accept
+from splitbrain.campaigns.drill.verdicts import (
     ANOTHER_SHARD,
     DEADLINE,
     INTERRUPTED,
@@ -22,6 +21,7 @@ from splitbrain.commands.drill.verdicts import (
     shortfalls,
     skipped_why,
 )
+from splitbrain.checkers.verdict import Anomaly, Result
 from splitbrain.results.drill.record import DrillRecord, RunRecord, ScenarioRecord
 
 CODES = {"valid": 0, "invalid": 1, "unknown": 3, "error": 4}

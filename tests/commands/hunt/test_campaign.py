@@ -8,8 +8,8 @@ import re
 import msgspec
 import pytest
 
+from splitbrain.campaigns.drill.matrix import Catalogs
 from splitbrain.cluster.places import PLACES
-from splitbrain.commands.drill.matrix import Catalogs
 from splitbrain.commands.hunt.campaign import write_page
 from splitbrain.commands.hunt.findings import Knowledge, Tally
 from splitbrain.commands.hunt.records import Records

@@ -21,8 +21,8 @@ from click.testing import CliRunner
 from msgspec.structs import replace
 
 import splitbrain
+from splitbrain.campaigns.drill.matrix import Catalogs
 from splitbrain.cli import main
-from splitbrain.commands.drill.matrix import Catalogs
 from splitbrain.commands.hunt import dask_workers
 from splitbrain.commands.hunt.code_digest import own_code
 from splitbrain.commands.hunt.dask_workers import DaskWorkers, check_address

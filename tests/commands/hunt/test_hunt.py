@@ -10,9 +10,9 @@ from typing import Any
 import msgspec
 import pytest
 
+from splitbrain.campaigns.drill.matrix import Catalogs
 from splitbrain.cli_hunt import Screen
 from splitbrain.cluster.client.region_client import Background
-from splitbrain.commands.drill.matrix import Catalogs
 from splitbrain.commands.hunt.execution import Hunt, Request
 from splitbrain.commands.hunt.findings import Knowledge, Tally
 from splitbrain.commands.hunt.records import Records

@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 from hypothesis import strategies as st
 
-from splitbrain.commands.drill.form import Accept
-from splitbrain.commands.drill.matrix import Scenario
-from splitbrain.commands.drill.verdicts import scenario_status, skipped_why
+from splitbrain.campaigns.drill.form import Accept
+from splitbrain.campaigns.drill.matrix import Scenario
+from splitbrain.campaigns.drill.verdicts import scenario_status, skipped_why
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.results.drill.record import (
     STATUSES,

@@ -14,7 +14,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from lxml import etree
 
-from splitbrain.commands.drill.verdicts import exit_code
+from splitbrain.campaigns.drill.verdicts import exit_code
 from splitbrain.results.drill.junit import junit
 from splitbrain.results.drill.record import DrillRecord
 

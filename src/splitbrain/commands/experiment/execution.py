@@ -13,12 +13,12 @@ from pathlib import Path
 
 import msgspec
 
-from splitbrain.commands.drill.execution import Reporter, effects_of
-from splitbrain.commands.drill.in_process import Stop
-from splitbrain.commands.drill.matrix import Catalogs
-from splitbrain.commands.drill.plan import Plan, Turn
-from splitbrain.commands.drill.runner import DrillSettings, run_drill
-from splitbrain.commands.drill.verdicts import exit_code
+from splitbrain.campaigns.drill.execution import Reporter, effects_of
+from splitbrain.campaigns.drill.in_process import Stop
+from splitbrain.campaigns.drill.matrix import Catalogs
+from splitbrain.campaigns.drill.plan import Plan, Turn
+from splitbrain.campaigns.drill.runner import DrillSettings, run_drill
+from splitbrain.campaigns.drill.verdicts import exit_code
 from splitbrain.commands.experiment.form import Experiment
 from splitbrain.results.ci import ci_job
 from splitbrain.results.drill.outputs import record_json

@@ -29,7 +29,7 @@ from typing import Any, Literal
 
 import msgspec
 
-from splitbrain.commands.drill.form import (
+from splitbrain.campaigns.drill.form import (
     KEYS,
     MalformedDrill,
     Problem,
@@ -37,7 +37,7 @@ from splitbrain.commands.drill.form import (
     form_of,
     read_toml,
 )
-from splitbrain.commands.drill.matrix import (
+from splitbrain.campaigns.drill.matrix import (
     Catalogs,
     Drill,
     Scenario,

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from pathlib import Path, PurePath
 from urllib.parse import quote
 
-from splitbrain.commands.drill.matrix import Catalogs
+from splitbrain.campaigns.drill.matrix import Catalogs
 from splitbrain.commands.hunt.findings import Knowledge, Tally, by_cause, is_violation
 from splitbrain.commands.hunt.records import Records
 from splitbrain.commands.hunt.tasks import command_of

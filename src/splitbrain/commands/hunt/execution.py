@@ -16,7 +16,7 @@ from typing import Any, Protocol
 
 import msgspec
 
-from splitbrain.commands.drill.matrix import Catalogs
+from splitbrain.campaigns.drill.matrix import Catalogs
 from splitbrain.commands.hunt.findings import HARNESS, STUCK, Knowledge, Tally, is_violation
 from splitbrain.commands.hunt.records import Records
 from splitbrain.commands.hunt.steering import Choice, Steering

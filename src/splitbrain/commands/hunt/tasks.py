@@ -22,9 +22,9 @@ from typing import ClassVar
 
 import msgspec
 
+from splitbrain.campaigns.drill.in_process import Stop, rerun_command_here, run_here
+from splitbrain.campaigns.drill.matrix import Catalogs
 from splitbrain.checkers.verdict import INVALID, Result
-from splitbrain.commands.drill.in_process import Stop, rerun_command_here, run_here
-from splitbrain.commands.drill.matrix import Catalogs
 from splitbrain.commands.hunt.findings import HARNESS, cause_of, stuck_cause_of, without_numbers
 from splitbrain.commands.shrink import shrink_spec, write_small_run
 from splitbrain.contracts.spec import TestSpec

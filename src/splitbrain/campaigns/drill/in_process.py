@@ -8,7 +8,7 @@ from pathlib import Path
 from types import FrameType
 from typing import Any
 
-from splitbrain.commands.drill.matrix import Catalogs
+from splitbrain.campaigns.drill.matrix import Catalogs
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.env.signals import take_signals
 from splitbrain.runner.catalog import make_system

@@ -19,18 +19,18 @@ from typing import Protocol
 
 import msgspec
 
-from splitbrain.commands.drill.gate import Gate
-from splitbrain.commands.drill.matrix import Scenario
-from splitbrain.commands.drill.plan import Plan, Turn
-from splitbrain.commands.drill.run_outcome import (
+from splitbrain.campaigns.drill.gate import Gate
+from splitbrain.campaigns.drill.matrix import Scenario
+from splitbrain.campaigns.drill.plan import Plan, Turn
+from splitbrain.campaigns.drill.run_outcome import (
     RerunCommand,
     Run,
     RunOutcome,
     make_run,
     one_line,
 )
-from splitbrain.commands.drill.seeds import SeedFile, SeedOutcome
-from splitbrain.commands.drill.verdicts import (
+from splitbrain.campaigns.drill.seeds import SeedFile, SeedOutcome
+from splitbrain.campaigns.drill.verdicts import (
     ANOTHER_SHARD,
     run_status,
     scenario_status,

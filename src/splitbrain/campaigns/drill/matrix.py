@@ -20,7 +20,7 @@ from typing import Any
 import msgspec
 
 import splitbrain
-from splitbrain.commands.drill.form import (
+from splitbrain.campaigns.drill.form import (
     SEEDS_MAX,
     Accept,
     DrillForm,

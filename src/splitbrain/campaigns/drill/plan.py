@@ -12,7 +12,7 @@ from itertools import groupby
 
 import msgspec
 
-from splitbrain.commands.drill.matrix import Drill, Scenario
+from splitbrain.campaigns.drill.matrix import Drill, Scenario
 from splitbrain.contracts.spec import TestSpec
 
 _SIM_SPEED = 20.0

@@ -17,10 +17,10 @@ from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import Any
 
+from splitbrain.campaigns.drill.form import ACCEPT_KEYS, Accept
+from splitbrain.campaigns.drill.matrix import Scenario
 from splitbrain.checkers.renamed_kinds import matches_expected
 from splitbrain.checkers.verdict import Result
-from splitbrain.commands.drill.form import ACCEPT_KEYS, Accept
-from splitbrain.commands.drill.matrix import Scenario
 from splitbrain.results.drill.record import (
     STATUSES,
     DrillRecord,

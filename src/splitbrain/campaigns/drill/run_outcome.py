@@ -12,9 +12,9 @@ from pathlib import Path
 
 import msgspec
 
+from splitbrain.campaigns.drill.matrix import Scenario
+from splitbrain.campaigns.drill.verdicts import figures_of, shortfalls
 from splitbrain.checkers.renamed_kinds import matches_expected
-from splitbrain.commands.drill.matrix import Scenario
-from splitbrain.commands.drill.verdicts import figures_of, shortfalls
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import CannotError, RequestError, SplitbrainError
 from splitbrain.results.drill.record import RunRecord

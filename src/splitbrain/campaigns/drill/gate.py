@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from splitbrain.commands.drill.plan import Pace, Plan, Turn
-from splitbrain.commands.drill.run_outcome import RunOutcome
-from splitbrain.commands.drill.verdicts import DEADLINE, INTERRUPTED
+from splitbrain.campaigns.drill.plan import Pace, Plan, Turn
+from splitbrain.campaigns.drill.run_outcome import RunOutcome
+from splitbrain.campaigns.drill.verdicts import DEADLINE, INTERRUPTED
 
 
 class Gate:

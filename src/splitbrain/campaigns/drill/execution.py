@@ -17,14 +17,14 @@ from typing import Any, Protocol
 
 import msgspec
 
-from splitbrain.commands.drill.archive import check_archive, write_archive
-from splitbrain.commands.drill.in_process import Stop, rerun_command_here, run_here
-from splitbrain.commands.drill.matrix import Catalogs, find_file, read_drill
-from splitbrain.commands.drill.plan import Plan, make_plan
-from splitbrain.commands.drill.runner import DrillSettings, Effects, RunReport, run_drill
-from splitbrain.commands.drill.seeds import SeedFile
-from splitbrain.commands.drill.verdicts import exit_code, run_status
-from splitbrain.commands.drill.worker_pool import WorkerPool
+from splitbrain.campaigns.drill.archive import check_archive, write_archive
+from splitbrain.campaigns.drill.in_process import Stop, rerun_command_here, run_here
+from splitbrain.campaigns.drill.matrix import Catalogs, find_file, read_drill
+from splitbrain.campaigns.drill.plan import Plan, make_plan
+from splitbrain.campaigns.drill.runner import DrillSettings, Effects, RunReport, run_drill
+from splitbrain.campaigns.drill.seeds import SeedFile
+from splitbrain.campaigns.drill.verdicts import exit_code, run_status
+from splitbrain.campaigns.drill.worker_pool import WorkerPool
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import RequestError, SplitbrainError
 from splitbrain.results.ci import ci_job

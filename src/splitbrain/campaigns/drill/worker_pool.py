@@ -19,11 +19,11 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.commands.drill.gate import Gate
-from splitbrain.commands.drill.in_process import Stop
-from splitbrain.commands.drill.plan import Plan, estimate_s
-from splitbrain.commands.drill.run_outcome import RerunCommand, RunOutcome, outcome_of_error
-from splitbrain.commands.drill.worker import InProgress, Message, Ready, RunRequest, Started
+from splitbrain.campaigns.drill.gate import Gate
+from splitbrain.campaigns.drill.in_process import Stop
+from splitbrain.campaigns.drill.plan import Plan, estimate_s
+from splitbrain.campaigns.drill.run_outcome import RerunCommand, RunOutcome, outcome_of_error
+from splitbrain.campaigns.drill.worker import InProgress, Message, Ready, RunRequest, Started
 from splitbrain.errors import HostError
 from splitbrain.results.runs import point_latest
 from splitbrain.runner.pool import WorkerProcess
@@ -49,7 +49,7 @@ class Worker(WorkerProcess):
     """
 
     def __init__(self) -> None:
-        super().__init__("splitbrain.commands.drill.worker")
+        super().__init__("splitbrain.campaigns.drill.worker")
         self.turn_index: int | None = None
         self.directory = ""
         self.state: Any = None

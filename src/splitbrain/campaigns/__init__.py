@@ -1,0 +1,1 @@
+"""Many runs with one purpose: drills, experiments, hunts, shrinking and replay."""
