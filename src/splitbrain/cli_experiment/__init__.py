@@ -1,4 +1,4 @@
-"""The command ``experiment``: it only parses and prints; ``commands.experiment`` does the work."""
+"""The command ``experiment``: it only parses and prints; ``campaigns.experiment`` does the work."""
 
 from __future__ import annotations
 
@@ -45,9 +45,9 @@ def experiment(
     from splitbrain.campaigns.drill.form import MalformedDrill
     from splitbrain.campaigns.drill.jobs import jobs_here
     from splitbrain.campaigns.drill.matrix import Catalogs, name_of, shipped
+    from splitbrain.campaigns.experiment.execution import perform, plan_of
+    from splitbrain.campaigns.experiment.form import read_experiment
     from splitbrain.cli_experiment.screen import Screen, plan_row, print_plan
-    from splitbrain.commands.experiment.execution import perform, plan_of
-    from splitbrain.commands.experiment.form import read_experiment
     from splitbrain.results.experiment.claims import read_claims, write_claims
     from splitbrain.results.experiment.record import EXPERIMENTS
     from splitbrain.runner.judge import worst_exit

@@ -19,7 +19,7 @@ from splitbrain.campaigns.drill.matrix import Catalogs
 from splitbrain.campaigns.drill.plan import Plan, Turn
 from splitbrain.campaigns.drill.runner import DrillSettings, run_drill
 from splitbrain.campaigns.drill.verdicts import exit_code
-from splitbrain.commands.experiment.form import Experiment
+from splitbrain.campaigns.experiment.form import Experiment
 from splitbrain.results.ci import ci_job
 from splitbrain.results.drill.outputs import record_json
 from splitbrain.results.drill.record import DrillRecord, RunRecord, ScenarioRecord
