@@ -7,8 +7,8 @@ import sys
 from collections.abc import Iterable
 from pathlib import Path
 
-from splitbrain.commands.hunt.records import Records
-from splitbrain.commands.hunt.selftest import trial_of
+from splitbrain.campaigns.hunt.records import Records
+from splitbrain.campaigns.hunt.selftest import trial_of
 from splitbrain.contracts.durations import duration_words
 from splitbrain.results.hunts import Trial
 from splitbrain.results.text import plural

@@ -23,8 +23,8 @@ from splitbrain.printing import JSON, LOAD, POSITIVE, STORE, leave, setting_opti
 from splitbrain.results.text import plural
 
 if TYPE_CHECKING:
-    from splitbrain.commands.hunt.execution import Figures, HuntResult, Request
-    from splitbrain.commands.hunt.findings import Knowledge
+    from splitbrain.campaigns.hunt.execution import Figures, HuntResult, Request
+    from splitbrain.campaigns.hunt.findings import Knowledge
     from splitbrain.results.hunts import Finding, HuntOutput, PlaceCoverage, Shrunk, Trial
     from splitbrain.runner.catalog import Catalog
 
@@ -107,12 +107,12 @@ def hunt(
     from splitbrain.campaigns.drill.in_process import Stop, run_here
     from splitbrain.campaigns.drill.jobs import jobs_here
     from splitbrain.campaigns.drill.matrix import Catalogs
-    from splitbrain.commands.hunt.campaign import write_page
-    from splitbrain.commands.hunt.dask_workers import DaskWorkers
-    from splitbrain.commands.hunt.execution import Hunt, Request
-    from splitbrain.commands.hunt.records import Records
-    from splitbrain.commands.hunt.target import Target
-    from splitbrain.commands.hunt.workers import LocalWorkers, OneByOne, Workers, why_slow
+    from splitbrain.campaigns.hunt.campaign import write_page
+    from splitbrain.campaigns.hunt.dask_workers import DaskWorkers
+    from splitbrain.campaigns.hunt.execution import Hunt, Request
+    from splitbrain.campaigns.hunt.records import Records
+    from splitbrain.campaigns.hunt.target import Target
+    from splitbrain.campaigns.hunt.workers import LocalWorkers, OneByOne, Workers, why_slow
     from splitbrain.runner.judge import worst_exit
 
     catalogs = Catalogs()
@@ -210,10 +210,10 @@ def selftest(
     from splitbrain.campaigns.drill.in_process import Stop
     from splitbrain.campaigns.drill.jobs import jobs_here
     from splitbrain.campaigns.drill.matrix import Catalogs
-    from splitbrain.commands.hunt.execution import Hunt
-    from splitbrain.commands.hunt.selftest import bugs_named, hunt_each, selftest_exit
-    from splitbrain.commands.hunt.target import Target
-    from splitbrain.commands.hunt.workers import LocalWorkers, why_slow
+    from splitbrain.campaigns.hunt.execution import Hunt
+    from splitbrain.campaigns.hunt.selftest import bugs_named, hunt_each, selftest_exit
+    from splitbrain.campaigns.hunt.target import Target
+    from splitbrain.campaigns.hunt.workers import LocalWorkers, why_slow
     from splitbrain.results.hunts import SelftestOutput
 
     catalogs = Catalogs()
@@ -253,8 +253,8 @@ def print_places(
     rows: Sequence[tuple[str, ...]], directory: Path | None, catalog: Catalog, *, as_json: bool
 ) -> None:
     """``list places``: each with the number of runs that reached it, if there were hunts."""
-    from splitbrain.commands.hunt.campaign import coverage
-    from splitbrain.commands.hunt.records import Records
+    from splitbrain.campaigns.hunt.campaign import coverage
+    from splitbrain.campaigns.hunt.records import Records
 
     records = Records(directory or _DEFAULT_DIRECTORY)
     if directory is not None and not records.file.exists():
@@ -320,7 +320,7 @@ class Screen:
         page: Path | None = None,
     ) -> None:
         """Print the summary of the whole hunt."""
-        from splitbrain.commands.hunt.findings import by_cause
+        from splitbrain.campaigns.hunt.findings import by_cause
 
         knowledge = outcome.own
         finding_count = len(by_cause(outcome.findings))
@@ -397,7 +397,7 @@ def hunt_output(request: Request, outcome: HuntResult, places: Sequence[str]) ->
 def figures_text(figures: Figures) -> str:
     """The progress of a hunt in one line.
 
-    >>> from splitbrain.commands.hunt.execution import Figures
+    >>> from splitbrain.campaigns.hunt.execution import Figures
     >>> figures_text(Figures(seconds=75, runs=120, simulated_s=4000, places=31, findings=1))
     '  1:15  120 runs of 1 h 6 min in all, 31 places, 1 finding'
     """

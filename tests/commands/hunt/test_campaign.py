@@ -9,10 +9,10 @@ import msgspec
 import pytest
 
 from splitbrain.campaigns.drill.matrix import Catalogs
+from splitbrain.campaigns.hunt.campaign import write_page
+from splitbrain.campaigns.hunt.findings import Knowledge, Tally
+from splitbrain.campaigns.hunt.records import Records
 from splitbrain.cluster.places import PLACES
-from splitbrain.commands.hunt.campaign import write_page
-from splitbrain.commands.hunt.findings import Knowledge, Tally
-from splitbrain.commands.hunt.records import Records
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.results.hunts import Cause, Finding
 from splitbrain.runner import catalog as catalogs

@@ -22,12 +22,12 @@ from msgspec.structs import replace
 
 import splitbrain
 from splitbrain.campaigns.drill.matrix import Catalogs
+from splitbrain.campaigns.hunt import dask_workers
+from splitbrain.campaigns.hunt.code_digest import own_code
+from splitbrain.campaigns.hunt.dask_workers import DaskWorkers, check_address
+from splitbrain.campaigns.hunt.tasks import Outcome, Run, Shrink, perform
+from splitbrain.campaigns.hunt.workers import LocalWorkers
 from splitbrain.cli import main
-from splitbrain.commands.hunt import dask_workers
-from splitbrain.commands.hunt.code_digest import own_code
-from splitbrain.commands.hunt.dask_workers import DaskWorkers, check_address
-from splitbrain.commands.hunt.tasks import Outcome, Run, Shrink, perform
-from splitbrain.commands.hunt.workers import LocalWorkers
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import HostError, RequestError
 

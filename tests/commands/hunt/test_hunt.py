@@ -11,15 +11,15 @@ import msgspec
 import pytest
 
 from splitbrain.campaigns.drill.matrix import Catalogs
+from splitbrain.campaigns.hunt.execution import Hunt, Request
+from splitbrain.campaigns.hunt.findings import Knowledge, Tally
+from splitbrain.campaigns.hunt.records import Records
+from splitbrain.campaigns.hunt.selftest import hunt_each, selftest_exit
+from splitbrain.campaigns.hunt.steering import Choice, Steering
+from splitbrain.campaigns.hunt.tasks import Outcome, Report, Run, Shrink, perform
+from splitbrain.campaigns.hunt.workers import LocalWorkers, OneByOne
 from splitbrain.cli_hunt import Screen
 from splitbrain.cluster.client.region_client import Background
-from splitbrain.commands.hunt.execution import Hunt, Request
-from splitbrain.commands.hunt.findings import Knowledge, Tally
-from splitbrain.commands.hunt.records import Records
-from splitbrain.commands.hunt.selftest import hunt_each, selftest_exit
-from splitbrain.commands.hunt.steering import Choice, Steering
-from splitbrain.commands.hunt.tasks import Outcome, Report, Run, Shrink, perform
-from splitbrain.commands.hunt.workers import LocalWorkers, OneByOne
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import RequestError
 from splitbrain.nemesis.faults.failpoint import FailPointFamily

@@ -8,8 +8,8 @@ import msgspec
 import pytest
 from click.testing import CliRunner
 
+from splitbrain.campaigns.hunt.worlds import draw_world
 from splitbrain.cli import main
-from splitbrain.commands.hunt.worlds import draw_world
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import UnknownName
 from splitbrain.nemesis import described

@@ -15,8 +15,8 @@ from typing import Protocol
 import msgspec
 
 from splitbrain.campaigns.drill.matrix import Catalogs
+from splitbrain.campaigns.hunt.tasks import Outcome, RunSpec, Task, outcome_of_error, perform
 from splitbrain.checkers.verdict import INVALID
-from splitbrain.commands.hunt.tasks import Outcome, RunSpec, Task, outcome_of_error, perform
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import HostError
 from splitbrain.runner.pool import ProcessPool, requests_of

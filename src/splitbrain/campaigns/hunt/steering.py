@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import msgspec
 
-from splitbrain.commands.hunt.findings import Knowledge
+from splitbrain.campaigns.hunt.findings import Knowledge
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.env.random import Random
 

@@ -10,9 +10,14 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.commands.hunt.code_digest import Code, imported_files, package_digest, read_code
-from splitbrain.commands.hunt.tasks import Task
-from splitbrain.commands.hunt.workers import LocalWorkers
+from splitbrain.campaigns.hunt.code_digest import (
+    Code,
+    imported_files,
+    package_digest,
+    read_code,
+)
+from splitbrain.campaigns.hunt.tasks import Task
+from splitbrain.campaigns.hunt.workers import LocalWorkers
 
 _POLL_S = 1.0
 _idle: dict[str, list[LocalWorkers]] = {}

@@ -15,7 +15,7 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.commands.hunt.findings import Knowledge
+from splitbrain.campaigns.hunt.findings import Knowledge
 from splitbrain.env.nesting import decode_record
 from splitbrain.errors import HostError, MalformedFile, NewerStore
 from splitbrain.results.runs import locked, write_bytes

@@ -12,9 +12,9 @@ from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from typing import Literal
 
-from splitbrain.commands.hunt.execution import HuntResult, Request
-from splitbrain.commands.hunt.findings import HARNESS, Knowledge
-from splitbrain.commands.hunt.records import Records
+from splitbrain.campaigns.hunt.execution import HuntResult, Request
+from splitbrain.campaigns.hunt.findings import HARNESS, Knowledge
+from splitbrain.campaigns.hunt.records import Records
 from splitbrain.errors import UnknownName
 from splitbrain.results.hunts import Trial
 from splitbrain.runner.catalog import Catalog

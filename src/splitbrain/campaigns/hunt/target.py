@@ -7,8 +7,8 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.commands.hunt.steering import Choice
-from splitbrain.commands.hunt.worlds import draw_world
+from splitbrain.campaigns.hunt.steering import Choice
+from splitbrain.campaigns.hunt.worlds import draw_world
 from splitbrain.contracts.settings import SETTINGS
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import RequestError

@@ -24,8 +24,13 @@ import msgspec
 
 from splitbrain.campaigns.drill.in_process import Stop, rerun_command_here, run_here
 from splitbrain.campaigns.drill.matrix import Catalogs
+from splitbrain.campaigns.hunt.findings import (
+    HARNESS,
+    cause_of,
+    stuck_cause_of,
+    without_numbers,
+)
 from splitbrain.checkers.verdict import INVALID, Result
-from splitbrain.commands.hunt.findings import HARNESS, cause_of, stuck_cause_of, without_numbers
 from splitbrain.commands.shrink import shrink_spec, write_small_run
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import error_with_origin

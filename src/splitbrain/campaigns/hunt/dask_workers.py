@@ -22,11 +22,11 @@ from urllib.parse import urlsplit
 
 import msgspec
 
+from splitbrain.campaigns.hunt import remote
+from splitbrain.campaigns.hunt.code_digest import own_code
+from splitbrain.campaigns.hunt.tasks import Outcome, Task, outcome_of_error
+from splitbrain.campaigns.hunt.workers import LocalWorkers
 from splitbrain.checkers.verdict import UNKNOWN
-from splitbrain.commands.hunt import remote
-from splitbrain.commands.hunt.code_digest import own_code
-from splitbrain.commands.hunt.tasks import Outcome, Task, outcome_of_error
-from splitbrain.commands.hunt.workers import LocalWorkers
 from splitbrain.errors import HostError, RequestError
 from splitbrain.systems.program import need_driver
 

@@ -7,9 +7,9 @@ from pathlib import Path, PurePath
 from urllib.parse import quote
 
 from splitbrain.campaigns.drill.matrix import Catalogs
-from splitbrain.commands.hunt.findings import Knowledge, Tally, by_cause, is_violation
-from splitbrain.commands.hunt.records import Records
-from splitbrain.commands.hunt.tasks import command_of
+from splitbrain.campaigns.hunt.findings import Knowledge, Tally, by_cause, is_violation
+from splitbrain.campaigns.hunt.records import Records
+from splitbrain.campaigns.hunt.tasks import command_of
 from splitbrain.contracts.system import with_defaults
 from splitbrain.errors import HostError
 from splitbrain.results.hunt_page import Campaign, ListedFinding, hunt_page
