@@ -109,8 +109,8 @@ def replay(run: Path, store: Path, load: tuple[str, ...], as_json: bool) -> None
 
     Exit code: 0 the same; 1 different.
     """
-    from splitbrain.commands.replay import replay as repeat
-    from splitbrain.commands.replay import stored_catalog
+    from splitbrain.campaigns.replay import replay as repeat
+    from splitbrain.campaigns.replay import stored_catalog
 
     replayed = repeat(run, stored_catalog(run, load), store)
     if as_json:

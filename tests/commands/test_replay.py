@@ -4,7 +4,7 @@ import shutil
 
 import pytest
 
-from splitbrain.commands.replay import replay
+from splitbrain.campaigns.replay import replay
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import RequestError
 from splitbrain.runner import catalog as catalogs

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import msgspec
 
+from splitbrain.campaigns.replay import stored_catalog, stored_run
 from splitbrain.checkers.verdict import INVALID
-from splitbrain.commands.replay import stored_catalog, stored_run
 from splitbrain.commands.shrink_nodes import SearchOnNodes
 from splitbrain.commands.shrink_search import Search
 from splitbrain.commands.shrink_spec import repeated_spec
