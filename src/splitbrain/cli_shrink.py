@@ -49,7 +49,7 @@ def shrink(
 
     Exit code: 0 if the anomaly came again; 4 if not.
     """
-    from splitbrain.commands.shrink import shrink_run
+    from splitbrain.campaigns.shrink.execution import shrink_run
 
     live = LiveLine(sys.stderr)
 

@@ -268,7 +268,7 @@ class Options:
 
 
 @cache
-def _declarations(options: type[Options]) -> Mapping[str, Option]:
+def _declarations(options: type) -> Mapping[str, Option]:
     annotations = get_type_hints(options)
     return {
         attribute.replace("_", "-"): _with_type(

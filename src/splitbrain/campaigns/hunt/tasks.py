@@ -30,8 +30,8 @@ from splitbrain.campaigns.hunt.findings import (
     stuck_cause_of,
     without_numbers,
 )
+from splitbrain.campaigns.shrink.execution import shrink_spec, write_small_run
 from splitbrain.checkers.verdict import INVALID, Result
-from splitbrain.commands.shrink import shrink_spec, write_small_run
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import error_with_origin
 from splitbrain.history.history import History

@@ -1,0 +1,1 @@
+"""Finds a smaller test that has the same kind of anomaly."""
