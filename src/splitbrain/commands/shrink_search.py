@@ -15,9 +15,9 @@ from operator import attrgetter
 
 import msgspec
 
+from splitbrain.campaigns.shrink.lists import minimize
 from splitbrain.checkers.phases import phase_marks
 from splitbrain.checkers.verdict import INVALID
-from splitbrain.commands.shrink_lists import minimize
 from splitbrain.commands.shrink_spec import (
     faults_of,
     keys_of,
