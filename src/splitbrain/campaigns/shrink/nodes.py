@@ -14,7 +14,7 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
-from splitbrain.commands.shrink_search import Search
+from splitbrain.campaigns.shrink.search import Search
 from splitbrain.commands.shrink_spec import (
     only_around,
     only_until,
