@@ -13,8 +13,8 @@ from itertools import zip_longest
 from pathlib import Path
 
 import splitbrain
+from splitbrain.campaigns.shrink.spec import repeated_spec
 from splitbrain.checkers.phases import phase_marks
-from splitbrain.commands.shrink_spec import repeated_spec
 from splitbrain.errors import RequestError
 from splitbrain.history.history import History
 from splitbrain.history.jsonl import encode_op

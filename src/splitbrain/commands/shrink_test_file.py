@@ -11,7 +11,7 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.commands.shrink_spec import faults_of
+from splitbrain.campaigns.shrink.spec import faults_of
 from splitbrain.contracts.spec import ScheduledFault, ScriptedOperation, TestSpec
 from splitbrain.contracts.system import System
 from splitbrain.runner.catalog import further_nodes

@@ -15,7 +15,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from splitbrain.campaigns.shrink.search import Search
-from splitbrain.commands.shrink_spec import (
+from splitbrain.campaigns.shrink.spec import (
     only_around,
     only_until,
     repeated_spec,

@@ -16,9 +16,7 @@ from operator import attrgetter
 import msgspec
 
 from splitbrain.campaigns.shrink.lists import minimize
-from splitbrain.checkers.phases import phase_marks
-from splitbrain.checkers.verdict import INVALID
-from splitbrain.commands.shrink_spec import (
+from splitbrain.campaigns.shrink.spec import (
     faults_of,
     keys_of,
     only_until,
@@ -34,6 +32,8 @@ from splitbrain.commands.shrink_spec import (
     with_small_numbers,
     without_node,
 )
+from splitbrain.checkers.phases import phase_marks
+from splitbrain.checkers.verdict import INVALID
 from splitbrain.contracts.spec import ScriptedOperation, TestSpec
 from splitbrain.errors import CannotError, SplitbrainError
 from splitbrain.history.op import NEMESIS
