@@ -48,7 +48,7 @@ def export(
     whole: bool,
 ) -> None:
     """Write the history of RUN or FILE as EDN or JSON lines."""
-    from splitbrain.commands.export import export as write
+    from splitbrain.results.export import export as write
 
     summary = write(
         path,
