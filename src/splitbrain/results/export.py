@@ -20,7 +20,6 @@ from typing import Final, TextIO
 
 import msgspec
 
-from splitbrain.commands.jepsen import for_jepsen, of_key
 from splitbrain.errors import HostError, RequestError, UnknownName
 from splitbrain.history import formats
 from splitbrain.history.edn import write_lines
@@ -28,6 +27,7 @@ from splitbrain.history.history import freeze
 from splitbrain.history.jepsen_store import find_test, latest_test
 from splitbrain.history.jsonl import encode_op
 from splitbrain.history.op import NEMESIS, Op
+from splitbrain.results.jepsen import for_jepsen, of_key
 from splitbrain.results.runs import is_run, read_spec
 
 FORMATS: Final = ("edn", "jsonl")
