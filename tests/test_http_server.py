@@ -5,7 +5,7 @@ from __future__ import annotations
 import socket
 
 from splitbrain.commands import edge
-from splitbrain.serve import server
+from splitbrain.results.serve import server
 
 
 def test_accepted_connections_have_nodelay() -> None:

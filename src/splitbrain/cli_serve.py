@@ -10,7 +10,7 @@ import click
 from splitbrain.printing import STORE
 
 if TYPE_CHECKING:
-    from splitbrain.serve.server import ServerAddress
+    from splitbrain.results.serve.server import ServerAddress
 
 
 @click.command()
@@ -50,7 +50,7 @@ def serve(
 
     need_driver("starlette", "serve")
     need_driver("uvicorn", "serve")
-    from splitbrain.serve.server import serve_store
+    from splitbrain.results.serve.server import serve_store
 
     serve_store(
         store,

@@ -3,9 +3,9 @@
 import pytest
 from starlette.testclient import TestClient
 
+from splitbrain.results.serve.application import StoreViews, application
+from splitbrain.results.serve.guards import Access
 from splitbrain.results.store_index.index import StoreIndex
-from splitbrain.serve.application import StoreViews, application
-from splitbrain.serve.guards import Access
 
 from .conftest import HOSTILE, RUNS
 

@@ -9,9 +9,9 @@ import pytest
 from starlette.testclient import TestClient
 
 from splitbrain.results.runs import at_work
+from splitbrain.results.serve.application import StoreViews, application
+from splitbrain.results.serve.guards import Access
 from splitbrain.results.store_index import StoreIndex
-from splitbrain.serve.application import StoreViews, application
-from splitbrain.serve.guards import Access
 
 from .conftest import RUNS
 

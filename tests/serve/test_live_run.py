@@ -11,11 +11,11 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.history.jsonl import JsonlWriter, encode_op
 from splitbrain.history.op import NEMESIS, Op
 from splitbrain.results.runs import at_work, create_run
+from splitbrain.results.serve.application import StoreViews, application
+from splitbrain.results.serve.guards import Access
+from splitbrain.results.serve.live_figures import LiveFigures
+from splitbrain.results.serve.live_run import LiveRun
 from splitbrain.results.store_index import StoreIndex
-from splitbrain.serve.application import StoreViews, application
-from splitbrain.serve.guards import Access
-from splitbrain.serve.live_figures import LiveFigures
-from splitbrain.serve.live_run import LiveRun
 
 
 def test_figures_are_those_of_all_operations_whatever_is_forgotten():

@@ -27,10 +27,10 @@ from splitbrain.results.bands import Application, bands_of
 from splitbrain.results.report.frame import OUTCOMES
 from splitbrain.results.report.strips import Strip, fault_strip, ms, ticks_s
 from splitbrain.results.runs import read_spec
+from splitbrain.results.serve.live_figures import LiveFigures, Recent
 from splitbrain.results.text import kind_text
 from splitbrain.runner import catalog
 from splitbrain.runner.stop_on_anomaly import AnomalyWatch, register_of
-from splitbrain.serve.live_figures import LiveFigures, Recent
 
 _BLOCKS_MAX: Final = 12
 """How much history one request reads: catching up with a long one takes several requests."""

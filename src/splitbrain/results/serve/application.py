@@ -27,14 +27,14 @@ from starlette.routing import Route
 from splitbrain.env.nesting import refuse_deep_nesting
 from splitbrain.errors import MalformedFile, SplitbrainError
 from splitbrain.results.compare import compare_runs, comparison_page
+from splitbrain.results.serve.guards import Access, Guards
+from splitbrain.results.serve.live_run import LiveRuns
+from splitbrain.results.serve.pages import address, page, part, problem_page, query, ready_page
+from splitbrain.results.serve.store_files import StoreFiles, media_type
 from splitbrain.results.store_index.entry import StoreEntry
 from splitbrain.results.store_index.index import SearchPage, StoreIndex
 from splitbrain.results.store_index.links import check_run_links
 from splitbrain.results.trends import trend_page
-from splitbrain.serve.guards import Access, Guards
-from splitbrain.serve.live_run import LiveRuns
-from splitbrain.serve.pages import address, page, part, problem_page, query, ready_page
-from splitbrain.serve.store_files import StoreFiles, media_type
 from splitbrain.unforeseen import tell_unforeseen
 
 _PAGES: Final = ("report.html", "index.html")

@@ -17,9 +17,9 @@ import uvicorn
 
 from splitbrain.env.http_server import listen, uvicorn_config
 from splitbrain.errors import HostError, RequestError
+from splitbrain.results.serve.application import StoreViews, application
+from splitbrain.results.serve.guards import TOKEN, Access, is_loopback
 from splitbrain.results.store_index.index import StoreIndex
-from splitbrain.serve.application import StoreViews, application
-from splitbrain.serve.guards import TOKEN, Access, is_loopback
 
 _GRACE_S: Final = 1
 _READ_AFTER_S: Final = 1.0

@@ -18,7 +18,7 @@ from splitbrain.results.report.template import page_assets, resource, templates_
 from splitbrain.results.store_index.entry import StoreEntry
 from splitbrain.results.text import clock, count, plural, span, utc_text
 
-_HERE: Final = "splitbrain.serve"
+_HERE: Final = "splitbrain.results.serve"
 _NO_FRAMES: Final = "frame-ancestors 'none'"
 _HINT: Final = (
     'Words in any order, "words in this order", and fields: verdict:invalid system:etcd on:sim '
