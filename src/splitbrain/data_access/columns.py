@@ -176,6 +176,6 @@ def indexed(columns: Sequence[Column], name: str, value: Any) -> Any:
 
 def columns_of(create: exp.Create) -> tuple[tuple[str, ...], tuple[Column, ...]]:
     """The primary key and the columns of a CREATE TABLE; kept for programs of the first release."""
-    from splitbrain.data_access.released import statements
+    from splitbrain._compat.sql import statements
 
     return statements.columns_of(create)

@@ -6,10 +6,10 @@ from typing import Any, Final
 
 from sqlglot import exp
 
+from splitbrain._compat.sql.statements import Result, result_of
+from splitbrain._compat.sql.trees import context_of, sql_of
 from splitbrain.cluster import Client
 from splitbrain.data_access.refusals import SqlError
-from splitbrain.data_access.released.statements import Result, result_of
-from splitbrain.data_access.released.trees import context_of, sql_of
 from splitbrain.data_access.sql import sessions, variables
 
 _SHOWN_AS_TEXT: Final = (

@@ -8,9 +8,9 @@ from typing import Any
 import msgspec
 from pymysql.constants import ER, FIELD_TYPE
 
+from splitbrain._compat.sql.expressions import as_bytes
 from splitbrain.data_access import mysql_packets
 from splitbrain.data_access.refusals import SqlError
-from splitbrain.data_access.released.expressions import as_bytes
 from splitbrain.data_access.sql.values import ANY, DOUBLE, Type
 
 

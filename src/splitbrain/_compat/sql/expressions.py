@@ -9,8 +9,8 @@ from typing import Any, Final
 import msgspec
 from sqlglot import exp
 
+from splitbrain._compat.sql.trees import context_of, sql_of
 from splitbrain.data_access.refusals import SqlError
-from splitbrain.data_access.released.trees import context_of, sql_of
 from splitbrain.data_access.sql import conditions
 from splitbrain.data_access.sql.expressions import compiled
 from splitbrain.data_access.sql.scope import Context, Scope

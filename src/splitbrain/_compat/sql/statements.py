@@ -8,9 +8,9 @@ from typing import Any
 import msgspec
 from sqlglot import exp
 
+from splitbrain._compat.sql.expressions import plain
+from splitbrain._compat.sql.trees import context_of, refuse_others, sql_of, table_name
 from splitbrain.data_access.refusals import unsupported
-from splitbrain.data_access.released.expressions import plain
-from splitbrain.data_access.released.trees import context_of, refuse_others, sql_of, table_name
 from splitbrain.data_access.sql import definitions, schema, scope
 from splitbrain.data_access.sql import show as shows
 from splitbrain.data_access.sql.queries import Query
