@@ -119,8 +119,8 @@ _LOG_INTERVAL_S = 10.0
 )
 def up(mode: str, stores: int, pds: str, pd: str, as_json: bool, **arguments: Any) -> None:
     """Start a minitikv for your own client, until Ctrl-C; prints the addresses of PD."""
+    from splitbrain.cluster.frontends.serving import PASSWORD, ServerOptions
     from splitbrain.commands.up import Form, Shape, bring_up
-    from splitbrain.data_access.serving import PASSWORD, ServerOptions
 
     spec, dry_run = arguments["spec_path"], arguments["dry_run"]
     shape: Form = Shape(mode=mode, stores=stores, pds=int(pds), pd=pd)

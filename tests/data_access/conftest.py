@@ -18,8 +18,8 @@ import pymysql
 import pytest
 
 from splitbrain.cluster import TxnOptions
-from splitbrain.data_access import serving
-from splitbrain.data_access.sockets import Converse, listening
+from splitbrain.cluster.frontends import serving
+from splitbrain.cluster.frontends.sockets import Converse, listening
 
 APPLIED = "applied"
 """The code of an unknown outcome where the commit has succeeded."""

@@ -21,10 +21,10 @@ import pymysql
 import pytest
 
 from splitbrain.cluster import connect
+from splitbrain.cluster.frontends.tables import Tables
 from splitbrain.cluster.messages.pd import GetRegion
 from splitbrain.cluster.mvcc.codec import encode_key
 from splitbrain.cluster.rpc.grpc_caller import GrpcCaller
-from splitbrain.data_access.tables import Tables
 from splitbrain.runner import marks as mark
 from splitbrain.substrates.heal import heal
 from tests.cluster.rpc.processes import find_port

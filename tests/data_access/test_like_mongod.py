@@ -13,7 +13,7 @@ import pytest
 from bson import Binary, Decimal128, Int64, Regex
 from bson.raw_bson import RawBSONDocument
 
-from splitbrain.data_access.mongo import MongoServer
+from splitbrain.cluster.frontends.mongo import MongoServer
 
 from .conftest import MemoryClient, served
 from .mongo_commands import Command, Scenario, scenarios

@@ -16,10 +16,10 @@ import pytest
 from pymongo import WriteConcern
 from pymongo.errors import DuplicateKeyError, ExecutionTimeout, OperationFailure, PyMongoError
 
-from splitbrain.data_access.mongo import MongoServer
-from splitbrain.data_access.serving import ServerOptions
-from splitbrain.data_access.tables import Tables
-from splitbrain.data_access.transactions import Transactions
+from splitbrain.cluster.frontends.mongo import MongoServer
+from splitbrain.cluster.frontends.serving import ServerOptions
+from splitbrain.cluster.frontends.tables import Tables
+from splitbrain.cluster.frontends.transactions import Transactions
 from splitbrain.errors import Definite, Undetermined
 from tests.certificates import certificate
 

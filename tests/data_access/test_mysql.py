@@ -11,10 +11,10 @@ import pymysql
 import pytest
 from pymysql.constants import COMMAND
 
-from splitbrain.data_access.refusals import SqlError
-from splitbrain.data_access.serving import ServerOptions
-from splitbrain.data_access.sql import syntax
-from splitbrain.data_access.sql.matching import Part
+from splitbrain.cluster.frontends.refusals import SqlError
+from splitbrain.cluster.frontends.serving import ServerOptions
+from splitbrain.cluster.frontends.sql import syntax
+from splitbrain.cluster.frontends.sql.matching import Part
 from splitbrain.errors import Definite, RequestError, Undetermined
 from tests.certificates import certificate
 

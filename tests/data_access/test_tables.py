@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from splitbrain.data_access.tables import Table, part_of
+from splitbrain.cluster.frontends.tables import Table, part_of
 
 INTEGERS = st.integers(-(2**63), 2**63 - 1)
 

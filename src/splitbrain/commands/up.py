@@ -29,6 +29,7 @@ from typing import Any, Protocol, TypeVar
 import msgspec
 
 from splitbrain.cluster.config import StoreConfig
+from splitbrain.cluster.frontends.serving import ServerOptions, serving
 from splitbrain.cluster.pd.config import PdConfig
 from splitbrain.commands.up_status import (
     ClusterStatus,
@@ -38,7 +39,6 @@ from splitbrain.commands.up_status import (
 )
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.testbed import Node, RunInfo, Testbed
-from splitbrain.data_access.serving import ServerOptions, serving
 from splitbrain.env.nesting import decode_record
 from splitbrain.env.random import Random
 from splitbrain.env.real import RealPacer

@@ -10,12 +10,12 @@ import msgspec
 from sqlglot import exp
 
 from splitbrain._compat.sql.trees import context_of, sql_of
-from splitbrain.data_access.refusals import SqlError
-from splitbrain.data_access.sql import conditions
-from splitbrain.data_access.sql.expressions import compiled
-from splitbrain.data_access.sql.scope import Context, Scope
-from splitbrain.data_access.sql.values import ANY, Type, displayed
-from splitbrain.data_access.tables import Row, Table
+from splitbrain.cluster.frontends.refusals import SqlError
+from splitbrain.cluster.frontends.sql import conditions
+from splitbrain.cluster.frontends.sql.expressions import compiled
+from splitbrain.cluster.frontends.sql.scope import Context, Scope
+from splitbrain.cluster.frontends.sql.values import ANY, Type, displayed
+from splitbrain.cluster.frontends.tables import Row, Table
 
 _INSERTED: Final = "values("
 

@@ -9,9 +9,9 @@ import msgspec
 from pymysql.constants import ER, FIELD_TYPE
 
 from splitbrain._compat.sql.expressions import as_bytes
-from splitbrain.data_access import mysql_packets
-from splitbrain.data_access.refusals import SqlError
-from splitbrain.data_access.sql.values import ANY, DOUBLE, Type
+from splitbrain.cluster.frontends import mysql_packets
+from splitbrain.cluster.frontends.refusals import SqlError
+from splitbrain.cluster.frontends.sql.values import ANY, DOUBLE, Type
 
 
 def type_of(values: Sequence[Any]) -> int:

@@ -10,14 +10,14 @@ from sqlglot import exp
 
 from splitbrain._compat.sql.expressions import plain
 from splitbrain._compat.sql.trees import context_of, refuse_others, sql_of, table_name
-from splitbrain.data_access.refusals import unsupported
-from splitbrain.data_access.sql import definitions, schema, scope
-from splitbrain.data_access.sql import show as shows
-from splitbrain.data_access.sql.queries import Query
-from splitbrain.data_access.sql.rows import existing_table
-from splitbrain.data_access.sql.sessions import PLANS
-from splitbrain.data_access.sql.values import COLUMN, Type
-from splitbrain.data_access.tables import Column, Table, Tables
+from splitbrain.cluster.frontends.refusals import unsupported
+from splitbrain.cluster.frontends.sql import definitions, schema, scope
+from splitbrain.cluster.frontends.sql import show as shows
+from splitbrain.cluster.frontends.sql.queries import Query
+from splitbrain.cluster.frontends.sql.rows import existing_table
+from splitbrain.cluster.frontends.sql.sessions import PLANS
+from splitbrain.cluster.frontends.sql.values import COLUMN, Type
+from splitbrain.cluster.frontends.tables import Column, Table, Tables
 
 
 class Result(msgspec.Struct, frozen=True, kw_only=True):

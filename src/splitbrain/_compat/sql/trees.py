@@ -6,12 +6,12 @@ import sqlglot
 from pymysql.constants import ER
 from sqlglot import TokenType, exp
 
-from splitbrain.data_access.refusals import SUPPORTED, SqlError, unsupported
-from splitbrain.data_access.sql import syntax
-from splitbrain.data_access.sql.scope import Context
-from splitbrain.data_access.sql.values import Expression
-from splitbrain.data_access.sql.variables import Variables
-from splitbrain.data_access.tables import Name
+from splitbrain.cluster.frontends.refusals import SUPPORTED, SqlError, unsupported
+from splitbrain.cluster.frontends.sql import syntax
+from splitbrain.cluster.frontends.sql.scope import Context
+from splitbrain.cluster.frontends.sql.values import Expression
+from splitbrain.cluster.frontends.sql.variables import Variables
+from splitbrain.cluster.frontends.tables import Name
 
 
 def parsed(sql: str) -> exp.Expr | None:

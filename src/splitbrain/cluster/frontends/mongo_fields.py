@@ -1,0 +1,355 @@
+"""The allowlist of MongoDB's commands, their fields, and the values of those fields."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, Final, NamedTuple, TypeAlias
+
+import bson
+
+from splitbrain.cluster.frontends.mql.errors import (
+    BAD_VALUE,
+    INVALID_OPTIONS,
+    MongoError,
+    Unsupported,
+    bad_operand,
+    not_among,
+)
+from splitbrain.cluster.frontends.mql.values import as_integer, depth_of, encoded, plain
+
+Command: TypeAlias = Mapping[str, Any]
+
+WRITE_BATCH_MAX: Final = 10_000
+WRITES: Final = {"insert": "documents", "update": "updates", "delete": "deletes"}
+"""The commands that write documents, and the field with their items."""
+
+_DEPTH_MAX: Final = 190
+_DATABASE_BYTES_MAX: Final = 63
+_NAMESPACE_BYTES_MAX: Final = 255
+_UNAUTHORIZED, _COMMAND_NOT_FOUND, _NOT_IN_TRANSACTION, _UNKNOWN_FIELD = 13, 59, 263, 40415
+
+
+class _Rule(NamedTuple):
+    """The values that a field takes.
+
+    Attributes:
+        description: empty for an unsupported option, of which only the default value is accepted.
+        accepts: may also raise a more specific error.
+    """
+
+    description: str
+    accepts: Callable[[Any], object]
+
+
+_Fields: TypeAlias = Mapping[str, _Rule]
+
+
+def _check(subject: str, document: Any, fields: _Fields, required: Sequence[str] = ()) -> bool:
+    if not isinstance(document, dict):
+        raise bad_operand(subject, document, "a document")
+    for name, value in document.items():
+        rule = fields.get(name)
+        if rule is not None and rule.accepts(value):
+            continue
+        if rule is not None and rule.description:
+            raise bad_operand(f"in {subject}, {name}", value, rule.description)
+        names = (
+            other for other in fields if fields[other].description and other not in _COMMON
+        )
+        raise not_among(f"in {subject}, the field {name!r:.40}", names, _UNKNOWN_FIELD)
+    for name in required:
+        if name not in document:
+            raise Unsupported(f"{subject} without {name!r}", "a field is missing", BAD_VALUE)
+    return True
+
+
+def _one_of(*values: Any) -> _Rule:
+    allowed = set(map(encoded, values))
+    return _Rule(" or ".join(map(repr, values)), lambda value: encoded(value) in allowed)
+
+
+def _default_only(value: Any) -> _Rule:
+    return _Rule("", _one_of(value).accepts)
+
+
+def _count(end: int) -> _Rule:
+    return _Rule(
+        f"an integer from 0 to {end - 1}",
+        lambda value: (
+            not isinstance(value, bson.Decimal128)
+            and (number := as_integer(value)) is not None
+            and 0 <= number < end
+        ),
+    )
+
+
+def _document(subject: str, fields: _Fields, *required: str) -> _Rule:
+    return _Rule("a document", lambda value: _check(subject, value, fields, required))
+
+
+def _batch(item: _Rule) -> _Rule:
+    return _Rule(
+        f"an array of 1 to {WRITE_BATCH_MAX:,} documents",
+        lambda items: (
+            isinstance(items, list)
+            and 0 < len(items) <= WRITE_BATCH_MAX
+            and all(map(item.accepts, items))
+        ),
+    )
+
+
+_ANY: Final = _Rule("any value", lambda _: True)
+_DOCUMENT: Final = _Rule("a document", lambda value: isinstance(value, dict))
+_ARRAY: Final = _Rule("an array", lambda value: isinstance(value, list))
+_BOOLEAN: Final = _one_of(True, False)
+_FALSE, _EMPTY, _NO_ITEMS = _default_only(False), _default_only({}), _default_only([])
+_ONE: Final = _Rule("1", lambda value: as_integer(value) == 1)
+_COLLECTION: Final = _Rule("a name", lambda name: type(name) is str)
+_UUID: Final = _Rule(
+    "a UUID", lambda value: getattr(value, "subtype", 0) == 4 and len(value) == 16
+)
+_SESSION: Final = _document("lsid", {"id": _UUID}, "id")
+_CURSOR: Final = _document("cursor", {"batchSize": _count(2**31)})
+
+
+def _read_concern(*levels: str) -> _Rule:
+    def accepts(value: Any) -> bool:
+        if isinstance(value, dict) and "atClusterTime" in value:
+            raise Unsupported("a snapshot session (atClusterTime)", "use a transaction")
+        return _check("readConcern", value, {"level": _one_of(*levels)})
+
+    return _Rule("a document", accepts)
+
+
+_READ_LEVELS: Final = ("local", "available", "majority", "linearizable")
+_WRITE_CONCERN: Final = _document(
+    "writeConcern",
+    {
+        "w": _Rule(
+            "0, 1 or 'majority'; every write is replicated to a majority",
+            lambda value: _count(2).accepts(value) or _one_of("majority").accepts(value),
+        ),
+        "j": _BOOLEAN,
+        "fsync": _BOOLEAN,
+        "wtimeout": _count(2**31),
+    },
+)
+_READ_PREFERENCE: Final = _document(
+    "$readPreference",
+    {
+        "mode": _one_of(
+            "primary", "primaryPreferred", "secondary", "secondaryPreferred", "nearest"
+        ),
+        "tags": _ARRAY,
+        "maxStalenessSeconds": _Rule(
+            "at least 90", lambda value: (as_integer(value) or 0) >= 90
+        ),
+    },
+    "mode",
+)
+_COMMON: Final[_Fields] = {
+    "$db": _Rule("a name", lambda name: type(name) is str),
+    "lsid": _SESSION,
+    "txnNumber": _Rule("a long", lambda value: type(value) is bson.Int64 and value >= 0),
+    "autocommit": _one_of(False),
+    "startTransaction": _one_of(True),
+    "$readPreference": _READ_PREFERENCE,
+    "$clusterTime": _document(
+        "$clusterTime", {"clusterTime": _ANY, "signature": _DOCUMENT}, "clusterTime"
+    ),
+    "readConcern": _read_concern("local"),
+    "maxTimeMS": _count(2**31),
+    "comment": _ANY,
+    "apiVersion": _one_of("1"),
+    "apiStrict": _BOOLEAN,
+    "apiDeprecationErrors": _BOOLEAN,
+}
+_WRITE: Final[_Fields] = {
+    "ordered": _BOOLEAN,
+    "bypassDocumentValidation": _FALSE,
+    "writeConcern": _WRITE_CONCERN,
+}
+_NO_OPTIONS: Final[_Fields] = {"hint": _EMPTY, "collation": _EMPTY}
+_UPDATE: Final = _document(
+    "an update",
+    {
+        "q": _DOCUMENT,
+        "u": _Rule("a document", lambda value: isinstance(value, dict | list)),
+        "upsert": _BOOLEAN,
+        "multi": _BOOLEAN,
+        "arrayFilters": _NO_ITEMS,
+        **_NO_OPTIONS,
+    },
+    "q",
+    "u",
+)
+_DELETE: Final = _document(
+    "a delete", {"q": _DOCUMENT, "limit": _count(2), **_NO_OPTIONS}, "q", "limit"
+)
+
+_COMMANDS: Final[Mapping[str, _Fields]] = {
+    "find": {
+        "find": _COLLECTION,
+        **dict.fromkeys(("filter", "projection", "sort"), _DOCUMENT),
+        **dict.fromkeys(("skip", "limit", "batchSize"), _count(2**63)),
+        "singleBatch": _BOOLEAN,
+        "readConcern": _read_concern(*_READ_LEVELS, "snapshot"),
+        **dict.fromkeys(("allowDiskUse", "allowPartialResults", "noCursorTimeout"), _FALSE),
+        **dict.fromkeys(("tailable", "awaitData", "returnKey", "showRecordId"), _FALSE),
+        "let": _EMPTY,
+        **_NO_OPTIONS,
+    },
+    "aggregate": {
+        "aggregate": _COLLECTION,
+        "pipeline": _ARRAY,
+        "cursor": _CURSOR,
+        "allowDiskUse": _BOOLEAN,
+        "bypassDocumentValidation": _FALSE,
+        "readConcern": _read_concern(*_READ_LEVELS, "snapshot"),
+        "writeConcern": _WRITE_CONCERN,
+        "let": _EMPTY,
+        **_NO_OPTIONS,
+    },
+    "count": {
+        "count": _COLLECTION,
+        "query": _Rule("a document", lambda value: value is None or isinstance(value, dict)),
+        **dict.fromkeys(("skip", "limit"), _Rule("", _count(1).accepts)),
+        "readConcern": _read_concern(*_READ_LEVELS),
+        **_NO_OPTIONS,
+    },
+    "insert": {"insert": _COLLECTION, "documents": _batch(_DOCUMENT), **_WRITE},
+    "update": {"update": _COLLECTION, "updates": _batch(_UPDATE), "let": _EMPTY, **_WRITE},
+    "delete": {"delete": _COLLECTION, "deletes": _batch(_DELETE), "let": _EMPTY, **_WRITE},
+    "create": {"create": _COLLECTION, "capped": _FALSE, "writeConcern": _WRITE_CONCERN},
+    "drop": {"drop": _COLLECTION, "writeConcern": _WRITE_CONCERN},
+    "dropDatabase": {"dropDatabase": _ONE, "writeConcern": _WRITE_CONCERN},
+    "listCollections": {
+        "listCollections": _ANY,
+        "filter": _DOCUMENT,
+        "cursor": _CURSOR,
+        **dict.fromkeys(("nameOnly", "authorizedCollections"), _BOOLEAN),
+    },
+    "listDatabases": {
+        "listDatabases": _ANY,
+        "filter": _DOCUMENT,
+        **dict.fromkeys(("nameOnly", "authorizedDatabases"), _BOOLEAN),
+    },
+    "commitTransaction": {"commitTransaction": _ANY, "writeConcern": _WRITE_CONCERN},
+    "abortTransaction": {"abortTransaction": _ANY, "writeConcern": _WRITE_CONCERN},
+    "endSessions": {"endSessions": _batch(_SESSION), "writeConcern": _WRITE_CONCERN},
+    "ping": {"ping": _ANY},
+    **{name: {name: _ANY, "apiStrict": _FALSE} for name in ("buildInfo", "buildinfo")},
+}
+_ENDS: Final = ("commitTransaction", "abortTransaction")
+_REQUIRED: Final = {
+    "aggregate": ("pipeline", "cursor"),
+    **{name: (items,) for name, items in WRITES.items()},
+    **dict.fromkeys(_ENDS, ("autocommit",)),
+}
+_DEPENDENCIES: Final = {
+    "txnNumber": "lsid",
+    "autocommit": "txnNumber",
+    "startTransaction": "autocommit",
+    "apiStrict": "apiVersion",
+    "apiDeprecationErrors": "apiVersion",
+}
+_TRANSACTION_LEVELS: Final = _read_concern("local", "majority", "snapshot")
+
+
+def validated(command: Command) -> Command:
+    """The command in plain values, after checking its fields; queries and updates are checked later.
+
+    Raises:
+        MongoError: it is invalid or not supported.
+    """
+    name = next(iter(command), "")
+    if name not in _COMMANDS:
+        raise MongoError(
+            _COMMAND_NOT_FOUND,
+            f"no such command: {name!r:.60}; there are {', '.join(_COMMANDS)}",
+        )
+    if depth_of(command) > _DEPTH_MAX:
+        raise Unsupported(f"a command with more than {_DEPTH_MAX} levels of nesting")
+    command = plain(command)
+    fields = {**_COMMON, **_COMMANDS[name]}
+    if "startTransaction" in command:
+        fields["readConcern"] = _TRANSACTION_LEVELS
+    _check(name, command, fields, ("$db", *_REQUIRED.get(name, ())))
+    for field, needed in _DEPENDENCIES.items():
+        if field in command and needed not in command:
+            raise Unsupported(f"{field} without {needed}")
+    _check_namespace(command, name)
+    _check_concerns(command)
+    if "autocommit" in command:
+        _check_in_transaction(command, name)
+    elif "txnNumber" in command and name not in WRITES:
+        raise Unsupported(f"txnNumber in {name} outside a transaction")
+    return command
+
+
+def _check_namespace(command: Command, name: str) -> None:
+    database = command["$db"]
+    if name in (*_ENDS, "listDatabases") and database != "admin":
+        raise MongoError(_UNAUTHORIZED, f"{name} may only be run against the admin database")
+    if name == "dropDatabase" and database == "admin":
+        raise Unsupported("dropping the admin database")
+    if "autocommit" in command and (collection := collection_of(command)) is not None:
+        if database == "admin":
+            raise Unsupported("a transaction in the admin database")
+        if error := name_error(database, collection):
+            raise error
+
+
+def collection_of(command: Command) -> str | None:
+    """The collection of a validated command; None if it is about a whole database."""
+    name = next(iter(command))
+    return command[name] if _COMMANDS[name][name] is _COLLECTION else None
+
+
+def name_error(database: str, collection: str | None) -> Unsupported | None:
+    """The rejection of a name that MongoDB forbids or reserves, if it is one."""
+    if (
+        not re.fullmatch(r'[^/\\. "$\0]+', database)
+        or len(database.encode()) > _DATABASE_BYTES_MAX
+        or (database != "admin" and database.lower() in ("admin", "config", "local"))
+    ):
+        return Unsupported(
+            f"the database name {database!r:.80}",
+            f'use up to {_DATABASE_BYTES_MAX} bytes without spaces or /\\."$, and not config or local',
+        )
+    if collection is None:
+        return None
+    if not re.fullmatch(r"(?!\.|system\.)[^$\0]+", collection):
+        return Unsupported(
+            f"the collection name {collection!r:.80}",
+            "use a name without $ that does not begin with '.' or 'system.'",
+        )
+    if len(f"{database}.{collection}".encode()) > _NAMESPACE_BYTES_MAX:
+        return Unsupported(f"a namespace of more than {_NAMESPACE_BYTES_MAX} bytes")
+    return None
+
+
+def _check_concerns(command: Command) -> None:
+    concern, preference = command.get("writeConcern", {}), command.get("$readPreference", {})
+    if concern.get("j") and concern.get("fsync"):
+        raise Unsupported("a write concern with both j and fsync")
+    if concern.get("w") == 0 and "txnNumber" in command:
+        raise Unsupported("w: 0 in a transaction or retryable write")
+    if preference.get("mode") == "primary" and len(preference) > 1:
+        raise Unsupported("the read preference 'primary' with other options")
+
+
+def _check_in_transaction(command: Command, name: str) -> None:
+    if name not in (*WRITES, *_ENDS, "find", "aggregate", "create"):
+        raise MongoError(_NOT_IN_TRANSACTION, f"{name} is not supported in a transaction")
+    if "writeConcern" in command and name not in _ENDS:
+        raise Unsupported(
+            "a write concern inside a transaction", "give it to the commit", INVALID_OPTIONS
+        )
+    if "readConcern" in command and "startTransaction" not in command:
+        raise Unsupported(
+            "a read concern after the first command of a transaction", code=INVALID_OPTIONS
+        )
+    if "startTransaction" in command and name in _ENDS:
+        raise Unsupported(f"startTransaction in {name}")

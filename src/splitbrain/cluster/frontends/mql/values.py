@@ -1,0 +1,199 @@
+"""BSON's types as PyMongo decodes them, and the order in which MongoDB compares them.
+
+Python's own comparisons must not be used on these values: there ``True == 1``, NaN differs from itself,
+and the order of a dictionary's fields is ignored.
+
+>>> sort_key(1) == sort_key(1.0) == sort_key(Decimal128("1.00")) != sort_key(True)
+True
+>>> sorted([True, "a", None, [0], 2, float("nan")], key=sort_key)
+[None, nan, 2, 'a', [0], True]
+"""
+
+from __future__ import annotations
+
+import enum
+import math
+from collections.abc import Callable, Iterable, Mapping
+from datetime import datetime
+from decimal import Decimal
+from typing import Any, Final, TypeAlias
+
+import bson
+from bson.decimal128 import Decimal128, create_decimal128_context
+
+from splitbrain.cluster.frontends.mql.errors import bad_operand
+
+Document: TypeAlias = Mapping[str, Any]
+SortKey: TypeAlias = tuple[Any, ...]
+
+
+class _Missing(enum.Enum):
+    MISSING = enum.auto()
+
+    def __repr__(self) -> str:
+        return "a missing field"
+
+
+MISSING: Final = _Missing.MISSING
+"""The value of a field that does not exist, which differs from null."""
+
+NUMBERS: Final = ("int", "long", "double", "decimal")
+INT32: Final = range(-(2**31), 2**31)
+INT64: Final = range(-(2**63), 2**63)
+DOCUMENT_BYTES_MAX: Final = 16 * 1024 * 1024
+DECIMAL_CONTEXT: Final = create_decimal128_context()
+
+_TYPE_NAMES: Final[Mapping[type, str]] = {
+    bson.MinKey: "minKey",
+    _Missing: "missing",
+    type(None): "null",
+    int: "int",
+    bson.Int64: "long",
+    float: "double",
+    Decimal128: "decimal",
+    str: "string",
+    dict: "object",
+    list: "array",
+    bytes: "binData",
+    bson.Binary: "binData",
+    bson.ObjectId: "objectId",
+    bool: "bool",
+    datetime: "date",
+    bson.Timestamp: "timestamp",
+    bson.Regex: "regex",
+    bson.Code: "javascript",
+}
+"""In ascending order of comparison, in which all numbers have the same rank."""
+_RANKS: Final = {
+    name: rank
+    for rank, name in enumerate((*_TYPE_NAMES.values(), "javascriptWithScope", "maxKey"))
+}
+_RANKS.update(dict.fromkeys(NUMBERS, _RANKS["int"]))
+
+
+def type_of(value: Any) -> str:
+    """The name of a value's type, as in ``$type``."""
+    if isinstance(value, bson.MaxKey):
+        return "maxKey"
+    name = _TYPE_NAMES[type(value)]
+    if name == "javascript" and value.scope is not None:
+        return "javascriptWithScope"
+    return "long" if name == "int" and value not in INT32 else name
+
+
+def rank_of(value: Any) -> int:
+    """The position of a value's type in the comparison order."""
+    return _RANKS[type_of(value)]
+
+
+def is_number(value: Any) -> bool:
+    return type(value) in (int, bson.Int64, float, Decimal128)
+
+
+def is_null(value: Any) -> bool:
+    """Whether the value is null or missing."""
+    return value is None or value is MISSING
+
+
+def is_true(value: Any) -> bool:
+    """Everything is true except false, null, a missing field and zero."""
+    if is_number(value):
+        return sort_key(value) != sort_key(0)
+    return value is not False and not is_null(value)
+
+
+def as_integer(value: Any) -> int | None:
+    """The 64-bit integer that equals this value, if there is one."""
+    if not is_number(value):
+        return None
+    number = value.to_decimal() if isinstance(value, Decimal128) else Decimal(value)
+    if not number.is_finite() or not INT64.start <= number < INT64.stop:
+        return None
+    return int(number) if number == int(number) else None
+
+
+def integer_operand(operator: str, operand: Any, allowed: range = INT32) -> int:
+    """An operand that must be a whole number in this range."""
+    number = as_integer(operand)
+    if number is None or number not in allowed:
+        raise bad_operand(operator, operand, f"an integer from {allowed[0]} to {allowed[-1]}")
+    return number
+
+
+def _number_key(value: Any) -> SortKey:
+    if isinstance(value, Decimal128):
+        value = value.to_decimal()
+        if value.is_nan():
+            return ()
+        # MongoDB rounds a double to 34 digits before it compares it with a decimal.
+        if DECIMAL_CONTEXT.create_decimal_from_float(float(value)) == value:
+            value = float(value)
+    return () if isinstance(value, float) and math.isnan(value) else (value,)
+
+
+def _binary_key(value: bytes) -> SortKey:
+    subtype = getattr(value, "subtype", 0)
+    length_prefix = 4 if subtype == bson.binary.OLD_BINARY_SUBTYPE else 0
+    return len(value) + length_prefix, subtype, bytes(value)
+
+
+def regex_flags(value: bson.Regex[Any]) -> str:
+    """The flags of a regular expression as letters."""
+    return "".join(flag for flag in "ilmsux" if bson.Regex("", flag).flags & value.flags)
+
+
+_KEYS: Final[Mapping[str, Callable[[Any], SortKey]]] = {
+    **dict.fromkeys(("minKey", "missing", "null", "maxKey"), lambda _: ()),
+    **dict.fromkeys(NUMBERS, _number_key),
+    **dict.fromkeys(("string", "objectId", "bool", "date"), lambda value: (value,)),
+    "object": lambda value: tuple(
+        (rank_of(field), name, sort_key(field)) for name, field in value.items()
+    ),
+    "array": lambda value: tuple(map(sort_key, value)),
+    "binData": _binary_key,
+    "timestamp": lambda value: (value.time, value.inc),
+    "regex": lambda value: (value.pattern, regex_flags(value)),
+    "javascript": lambda value: (str(value),),
+    "javascriptWithScope": lambda value: (str(value), sort_key(plain(value.scope))),
+}
+
+
+def sort_key(value: Any) -> SortKey:
+    """A hashable key that compares as the value does in MongoDB; it begins with ``rank_of``."""
+    name = type_of(value)
+    return _RANKS[name], *_KEYS[name](value)
+
+
+def distinct(values: Iterable[Any]) -> list[Any]:
+    """The first of each group of equal values."""
+    firsts: dict[SortKey, Any] = {}
+    for value in values:
+        firsts.setdefault(sort_key(value), value)
+    return [*firsts.values()]
+
+
+def encoded(value: Any) -> bytes:
+    """Bytes that are equal only for values of the same type and content, in the same field order."""
+    return bson.encode({"": value})
+
+
+def plain(value: Any) -> Any:
+    """A deep copy in which each ``DBRef`` is the ordinary document that MongoDB stores for it."""
+    if isinstance(value, bson.DBRef):
+        value = value.as_doc()
+    if isinstance(value, dict):
+        return {name: plain(field) for name, field in value.items()}
+    return [plain(item) for item in value] if isinstance(value, list) else value
+
+
+def depth_of(value: Any) -> int:
+    """The number of nested documents and arrays."""
+    depth, level = 0, [value]
+    while containers := [each for each in level if isinstance(each, dict | list)]:
+        depth += 1
+        level = [
+            child
+            for each in containers
+            for child in (each.values() if isinstance(each, dict) else each)
+        ]
+    return depth

@@ -1,0 +1,157 @@
+"""From the WHERE of a statement to the keys that have to be read.
+
+The condition is evaluated again over each row that was read, so a condition that is not recognised here
+costs time, but never gives a wrong result.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any, Final
+
+import bson
+import msgspec
+from sqlglot import exp
+
+from splitbrain.cluster.frontends.columns import indexed, stored
+from splitbrain.cluster.frontends.refusals import SqlError
+from splitbrain.cluster.frontends.sql.expressions import compiled, operands_of
+from splitbrain.cluster.frontends.sql.scope import Scope, folded
+from splitbrain.cluster.frontends.sql.values import ANY, as_bytes, displayed
+from splitbrain.cluster.frontends.tables import Column, Span, Table, part_of
+
+_LOOKUPS_MAX: Final = 10_000
+"""At most this many keys or ranges are looked up one by one."""
+_MIRRORED_COMPARISONS: Final[Mapping[type[exp.Expr], type[exp.Expr]]] = {
+    exp.GT: exp.LT,
+    exp.GTE: exp.LTE,
+    exp.LT: exp.GT,
+    exp.LTE: exp.GTE,
+}
+
+
+class Reads(msgspec.Struct, frozen=True, kw_only=True):
+    """The reads of a statement: single keys, or else spans in the order of keys."""
+
+    keys: tuple[bytes, ...] | None = None
+    spans: tuple[Span, ...] = ()
+
+
+class _Limits(msgspec.Struct):
+    """The bounds of one column.
+
+    Attributes:
+        equal: it has one of these values.
+        ranges: comparisons that it meets, each with its operator and value.
+    """
+
+    equal: list[Any] | None = None
+    ranges: list[tuple[type[exp.Expr], Any]] = []
+
+
+def reads_of(table: Table, where: exp.Expr | None, scope: Scope) -> Reads:
+    """The keys of all rows of the table that may meet the condition."""
+    prefixes = [table.start()]
+    limits = _limits(table, where, scope)
+    for name in table.key:
+        limit = limits.get(name, _Limits())
+        if limit.equal is not None and len(prefixes) * len(limit.equal) <= _LOOKUPS_MAX:
+            parts = sorted({part_of(value) for value in limit.equal})
+            prefixes = [prefix + part for prefix in prefixes for part in parts]
+        else:
+            return Reads(spans=tuple(_span(prefix, limit) for prefix in prefixes))
+    return Reads(keys=tuple(prefixes))
+
+
+def _span(start: bytes, limit: _Limits) -> Span:
+    low, high = Span.below(start).start, Span.below(start).end
+    for compare, value in limit.ranges:
+        bound = start + part_of(value)
+        if compare in (exp.GT, exp.LTE):  # after all keys with this value
+            bound = Span.below(bound).end
+        if compare in (exp.GT, exp.GTE):
+            low = max(low, bound)
+        else:
+            high = min(high, bound)
+    return Span(low, max(low, high))
+
+
+def has_inexact_bound(table: Table, where: exp.Expr, scope: Scope) -> bool:
+    """Whether a key column is compared with a constant that the column cannot hold unchanged."""
+    key = {folded(column.name): column for column in table.columns if column.name in table.key}
+    for condition in operands_of(where, exp.And):
+        node, comparisons, operands = _comparison(condition)
+        column = key.get(folded(node.name)) if isinstance(node, exp.Column) else None
+        for operand in operands if column else ():
+            bound = compiled(operand, scope)
+            if comparisons and column and column.kind == bound.type.kind == "integer":
+                continue
+            if column and bound.is_constant and not _holds(column, bound.evaluate({})):
+                return True
+    return False
+
+
+def _holds(column: Column, value: Any) -> bool:
+    try:
+        result = None if value is None else stored(column, value)
+    except SqlError:
+        return False
+    if isinstance(value, str | bytes) and result is not None:
+        return displayed(ANY, result) == as_bytes(value)
+    return bool(result == value)
+
+
+def _limits(table: Table, where: exp.Expr | None, scope: Scope) -> dict[str, _Limits]:
+    limits: dict[str, _Limits] = {}
+    names = {folded(name): name for name in table.key}
+    for condition in operands_of(where, exp.And) if where else ():
+        column, comparisons, operands = _comparison(condition)
+        name = names.get(folded(column.name)) if isinstance(column, exp.Column) else None
+        if name is None or any(operand.find(exp.Column) for operand in operands):
+            continue
+        values = [compiled(operand, scope).evaluate({}) for operand in operands]
+        limit = limits.setdefault(name, _Limits())
+        if not table.columns:
+            if not comparisons and all(map(_is_document_id, values)):
+                limit.equal = [shown for value in values for shown in _ids_shown_as(value)]
+            continue
+        bounds = [indexed(table.columns, name, value) for value in values]
+        if None in bounds:
+            continue
+        if comparisons:
+            limit.ranges += zip(comparisons, bounds, strict=True)
+        else:
+            limit.equal = bounds
+    return limits
+
+
+def _is_document_id(value: Any) -> bool:
+    try:
+        part_of(value)
+    except ValueError:
+        return False
+    return True
+
+
+def _ids_shown_as(value: Any) -> list[Any]:
+    """The values of ``_id`` that SQL shows as this value."""
+    if isinstance(value, str) and bson.ObjectId.is_valid(value):
+        return [value, bson.ObjectId(value)]
+    return [value]
+
+
+def _comparison(
+    node: exp.Expr,
+) -> tuple[exp.Expr | None, Sequence[type[exp.Expr]], Sequence[exp.Expr]]:
+    """What a condition compares, the operators (none for equality), and the other operands."""
+    if isinstance(node, exp.In):
+        return node.this.unnest(), (), node.expressions
+    if isinstance(node, exp.Between):
+        return node.this.unnest(), (exp.GTE, exp.LTE), (node.args["low"], node.args["high"])
+    if not isinstance(node, exp.EQ | exp.NullSafeEQ | exp.GT | exp.GTE | exp.LT | exp.LTE):
+        return None, (), ()
+    left, right = node.this.unnest(), node.expression.unnest()
+    compare: type[exp.Expr] = type(node)
+    if not isinstance(left, exp.Column):
+        left, right, compare = right, left, _MIRRORED_COMPARISONS.get(compare, compare)
+    return left, () if compare in (exp.EQ, exp.NullSafeEQ) else (compare,), (right,)

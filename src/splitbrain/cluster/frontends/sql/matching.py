@@ -1,0 +1,241 @@
+"""Matches the tokens of a statement against ``grammar``, and produces its canonical form."""
+
+from __future__ import annotations
+
+import re
+from collections import deque
+from collections.abc import Callable, Mapping, Sequence
+from typing import Final, TypeAlias
+
+import msgspec
+
+from splitbrain.cluster.frontends.sql.grammar import GRAMMAR
+from splitbrain.cluster.frontends.sql.tokens import Token
+
+
+class Part(msgspec.Struct, frozen=True):
+    """A labelled part of a statement.
+
+    Attributes:
+        canonical: its canonical form, in which ``:v3`` stands for the token with index 3.
+        parts: the labelled parts inside it.
+    """
+
+    label: str
+    tokens: Sequence[Token]
+    canonical: str
+    parts: Sequence[Part]
+
+    def all(self, label: str) -> list[Part]:
+        return [part for part in self.parts if part.label == label]
+
+    def get(self, label: str) -> Part | None:
+        """The last part with this label."""
+        return next((part for part in reversed(self.parts) if part.label == label), None)
+
+    def text(self, label: str) -> str:
+        """The words of the last part with this label; empty if there is none."""
+        part = self.get(label)
+        return " ".join(token.value for token in part.tokens) if part else ""
+
+
+class Mismatch(Exception):
+    """The grammar does not allow the token with this index."""
+
+    def __init__(self, index: int) -> None:
+        super().__init__(index)
+        self.index = index
+
+
+class _State:
+    def __init__(self, tokens: Sequence[Token]) -> None:
+        self.tokens = tokens
+        self.output: list[str] = []
+        self.parts: list[Part] = []
+        self.furthest = 0
+
+
+_Matcher: TypeAlias = Callable[[_State, int], int]
+"""Returns the index after the match.  Otherwise it returns -1, and leaves the output unchanged."""
+
+
+def match(tokens: Sequence[Token]) -> Part:
+    """The statement, labelled with its kind.
+
+    Raises:
+        Mismatch: the grammar does not allow it.
+    """
+    state = _State(tokens)
+    if _RULES["statement"](state, 0) != len(tokens):
+        raise Mismatch(state.furthest)
+    return state.parts[0]
+
+
+def _terminal(accepts: Callable[[Token], bool]) -> _Matcher:
+    def matcher(state: _State, index: int) -> int:
+        if index == len(state.tokens) or not accepts(token := state.tokens[index]):
+            return -1
+        state.output.append(
+            "`{}`".format(token.value.replace("`", "``"))
+            if token.kind == "name"
+            else f":v{index}"
+        )
+        state.furthest = max(state.furthest, index + 1)
+        return index + 1
+
+    return matcher
+
+
+def _keyword(key: str) -> _Matcher:
+    def matcher(state: _State, index: int) -> int:
+        if index == len(state.tokens) or state.tokens[index].key != key:
+            return -1
+        state.output.append(key)
+        state.furthest = max(state.furthest, index + 1)
+        return index + 1
+
+    return matcher
+
+
+def _sequence(matchers: Sequence[_Matcher]) -> _Matcher:
+    def matcher(state: _State, index: int) -> int:
+        output_size, part_count = len(state.output), len(state.parts)
+        for step in matchers:
+            index = step(state, index)
+            if index < 0:
+                del state.output[output_size:], state.parts[part_count:]
+                break
+        return index
+
+    return matchers[0] if len(matchers) == 1 else matcher
+
+
+def _choice(matchers: Sequence[_Matcher]) -> _Matcher:
+    def matcher(state: _State, index: int) -> int:
+        for alternative in matchers:
+            if (end := alternative(state, index)) >= 0:
+                return end
+        return -1
+
+    return matchers[0] if len(matchers) == 1 else matcher
+
+
+def _repeated(inner: _Matcher) -> _Matcher:
+    def matcher(state: _State, index: int) -> int:
+        while (end := inner(state, index)) >= 0:
+            index = end
+        return index
+
+    return matcher
+
+
+def _prefixed(operator: str, inner: _Matcher) -> _Matcher:
+    """``~inner``, ``&inner`` or ``!inner``."""
+
+    def matcher(state: _State, index: int) -> int:
+        output_size = len(state.output)
+        end = inner(state, index)
+        del state.output[output_size:]
+        if operator == "~":
+            return end
+        return index if (end >= 0) == (operator == "&") else -1
+
+    return matcher
+
+
+def _labelled(label: str, inner: _Matcher) -> _Matcher:
+    def matcher(state: _State, index: int) -> int:
+        output_size, part_count = len(state.output), len(state.parts)
+        end = inner(state, index)
+        if end >= 0:
+            canonical = " ".join(state.output[output_size:])
+            part = Part(label, state.tokens[index:end], canonical, state.parts[part_count:])
+            state.parts[part_count:] = [part]
+        return end
+
+    return matcher
+
+
+def _added(text: str) -> _Matcher:
+    def matcher(state: _State, index: int) -> int:
+        state.output.append(text)
+        return index
+
+    return matcher
+
+
+def _parenthesize(state: _State, index: int) -> int:
+    """Add a closing parenthesis; ``_rule`` adds the opening one once the rule has matched."""
+    state.output.append(_CLOSE)
+    return index
+
+
+def _rule(body: _Matcher) -> _Matcher:
+    """A rule that uses ``^``."""
+
+    def matcher(state: _State, index: int) -> int:
+        start = len(state.output)
+        end = body(state, index)
+        if count := state.output[start:].count(_CLOSE):
+            closed = [")" if text == _CLOSE else text for text in state.output[start:]]
+            state.output[start:] = ["(" * count, *closed]
+        return end
+
+    return matcher
+
+
+def _read_choice(words: deque[str]) -> _Matcher:
+    """Read alternatives up to a closing bracket, which is also consumed."""
+    alternatives: list[list[_Matcher]] = [[]]
+    while words and (word := words.popleft()) not in (")", "]", "}"):
+        if word == "|":
+            alternatives.append([])
+        else:
+            alternatives[-1].append(_read_element(word, words))
+    return _choice([_sequence(steps) for steps in alternatives])
+
+
+def _read_element(word: str, words: deque[str]) -> _Matcher:
+    if word in "([{":
+        inner = _read_choice(words)
+        if word == "[":
+            return _choice([inner, _sequence(())])
+        return _repeated(inner) if word == "{" else inner
+    if word in "~&!":
+        return _prefixed(word, _read_element(words.popleft(), words))
+    if word.endswith("="):
+        return _labelled(word[:-1], _read_element(words.popleft(), words))
+    if word[0] == '"':
+        return _added(word[1:-1])
+    if word[0] == "'" or word.isupper():
+        return _keyword(word.strip("'"))
+    return _TERMINALS.get(word) or (lambda state, index: _RULES[word](state, index))
+
+
+def _read_rule(text: str) -> _Matcher:
+    body = _read_choice(deque(re.findall(r"""'[^']+'|"[^"]+"|\w+=?|\S""", text)))
+    return _rule(body) if "^" in text else body
+
+
+def _is_plain_string(token: Token) -> bool:
+    return token.kind == "string" and not token.prefix and not token.is_joined
+
+
+_CLOSE: Final = "^"
+_TERMINALS: Final[Mapping[str, _Matcher]] = {
+    "name": _terminal(lambda token: token.kind == "name"),
+    "string": _terminal(_is_plain_string),
+    "word": _terminal(lambda token: token.kind == "name" or _is_plain_string(token)),
+    "number": _terminal(lambda token: token.kind == "number"),
+    "integer": _terminal(
+        lambda token: token.kind == "number" and token.value.isdigit() and len(token.value) < 21
+    ),
+    "literal": _terminal(lambda token: token.kind in ("number", "string", "hex")),
+    "parameter": _terminal(lambda token: token.kind == "parameter"),
+    "variable": _terminal(lambda token: token.kind == "variable"),
+    "end": lambda state, index: index if index == len(state.tokens) else -1,
+    "^": _parenthesize,
+}
+_RULES: Final[Mapping[str, _Matcher]] = {
+    name: _read_rule(text) for name, text in re.findall(r"(?m)^(\w+):(.*(?:\n .*)*)", GRAMMAR)
+}
