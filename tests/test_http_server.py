@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import socket
 
-from splitbrain.commands import edge
+from splitbrain.cluster.edge import server as edge
 from splitbrain.results.serve import server
 
 

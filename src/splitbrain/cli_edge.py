@@ -64,8 +64,8 @@ def edge(
     need_driver("starlette", "edge")
     need_driver("uvicorn", "edge")
     from splitbrain.cluster.edge.proxy import EdgeOptions
+    from splitbrain.cluster.edge.server import serve_edge
     from splitbrain.cluster.rpc.tls import Tls
-    from splitbrain.commands.edge import serve_edge
 
     if (cert or key) and not ca:
         raise RequestError("--cert and --key go with --ca")

@@ -33,7 +33,7 @@ PROGRAM = """
 import os, signal
 from pathlib import Path
 from splitbrain.cluster.edge.proxy import EdgeOptions
-from splitbrain.commands.edge import serve_edge
+from splitbrain.cluster.edge.server import serve_edge
 
 def reached(step):
     if step == fatal:
@@ -43,7 +43,7 @@ serve_edge([pd], Path(directory), port=0, options=EdgeOptions(),
            announce=channel.send, log=print, reached=reached)
 """
 FORKS = multiprocessing.get_context("forkserver")
-FORKS.set_forkserver_preload(["splitbrain.commands.edge"])
+FORKS.set_forkserver_preload(["splitbrain.cluster.edge.server"])
 
 
 @pytest.fixture
