@@ -17,11 +17,11 @@ from pathlib import Path
 import uvicorn
 
 from splitbrain.cluster.discovery import is_address
+from splitbrain.cluster.edge.http import application
 from splitbrain.cluster.edge.link import ClusterLink
 from splitbrain.cluster.edge.proxy import EdgeOptions, EdgeProxy
 from splitbrain.cluster.edge.queue import Queue
 from splitbrain.cluster.rpc.tls import Tls
-from splitbrain.commands.edge_http import application
 from splitbrain.env.http_server import listen, uvicorn_config
 from splitbrain.env.real import RealPacer
 from splitbrain.env.signals import Signals
