@@ -25,8 +25,8 @@ from splitbrain.kubernetes.resource import spec_schema
 from splitbrain.kubernetes.rollout import next_step
 from splitbrain.kubernetes.spec import ResourceSpec, read_resource_spec
 from splitbrain.kubernetes.status import status_of
-from splitbrain.reconcile.spec import InvalidSpec
 from splitbrain.substrates.wheels import read_operator_source
+from splitbrain.systems.minitikv.reconcile.spec import InvalidSpec
 
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
 OWNER = objects.Owner(name="demo", namespace="default", uid="1")

@@ -3,8 +3,8 @@
 import itertools
 import math
 
-from splitbrain.reconcile.growth import simulate
-from splitbrain.reconcile.spec import spec_of
+from splitbrain.systems.minitikv.reconcile.growth import simulate
+from splitbrain.systems.minitikv.reconcile.spec import spec_of
 
 UNDOES = {"add-store": "drain-store", "drain-store": "add-store"}
 

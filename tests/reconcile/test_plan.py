@@ -9,10 +9,16 @@ from splitbrain.cluster.messages import pd_types
 from splitbrain.cluster.messages.pd_stores import PutStore
 from splitbrain.cluster.messages.pd_types import StoreState as PdStoreState
 from splitbrain.cluster.pd.state import Change
-from splitbrain.reconcile.loop import state_after
-from splitbrain.reconcile.plan import next_step, status
-from splitbrain.reconcile.spec import spec_of
-from splitbrain.reconcile.state import ClusterState, DriverState, Spare, StoreState, Wish
+from splitbrain.systems.minitikv.reconcile.loop import state_after
+from splitbrain.systems.minitikv.reconcile.plan import next_step, status
+from splitbrain.systems.minitikv.reconcile.spec import spec_of
+from splitbrain.systems.minitikv.reconcile.state import (
+    ClusterState,
+    DriverState,
+    Spare,
+    StoreState,
+    Wish,
+)
 from tests.cluster.pd.farm import Farm, has_quorum
 
 UNDOES = {"drain-store": "keep-store", "keep-store": "drain-store", "add-store": "remove-store"}

@@ -1,7 +1,13 @@
 import pytest
 
 from splitbrain.errors import MalformedFile
-from splitbrain.reconcile.spec import RULES, InvalidSpec, check_change, read_spec, spec_of
+from splitbrain.systems.minitikv.reconcile.spec import (
+    RULES,
+    InvalidSpec,
+    check_change,
+    read_spec,
+    spec_of,
+)
 
 
 @pytest.mark.parametrize(

@@ -28,8 +28,8 @@ from splitbrain.commands.up_files import (
 )
 from splitbrain.contracts.testbed import Testbed
 from splitbrain.errors import Definite, HostError, RequestError, Unsupported
-from splitbrain.reconcile.loop import Reconciler
-from splitbrain.reconcile.nodes import (
+from splitbrain.systems.minitikv.reconcile.loop import Reconciler
+from splitbrain.systems.minitikv.reconcile.nodes import (
     member_config,
     member_names,
     site_of,
@@ -37,11 +37,11 @@ from splitbrain.reconcile.nodes import (
     store_names,
     store_number,
 )
-from splitbrain.reconcile.plan import SETTLED
-from splitbrain.reconcile.spec import FIXED, ClusterSpec, read_spec
-from splitbrain.reconcile.state import ClusterState
-from splitbrain.reconcile.testbed import TestbedPlatform
-from splitbrain.reconcile.versions import delete_versions
+from splitbrain.systems.minitikv.reconcile.plan import SETTLED
+from splitbrain.systems.minitikv.reconcile.spec import FIXED, ClusterSpec, read_spec
+from splitbrain.systems.minitikv.reconcile.state import ClusterState
+from splitbrain.systems.minitikv.reconcile.testbed import TestbedPlatform
+from splitbrain.systems.minitikv.reconcile.versions import delete_versions
 from splitbrain.systems.minitikv.running import NodePlan, RunningMinitikv
 from splitbrain.systems.minitikv.system import SCALE
 

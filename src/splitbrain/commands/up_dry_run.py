@@ -9,12 +9,12 @@ import msgspec
 
 from splitbrain.commands.up_files import read_record, read_state
 from splitbrain.contracts.durations import size_words
-from splitbrain.reconcile.growth import simulate
-from splitbrain.reconcile.loop import rehearse
-from splitbrain.reconcile.nodes import spares, store_names
-from splitbrain.reconcile.plan import Step
-from splitbrain.reconcile.spec import read_spec
-from splitbrain.reconcile.state import StoreState
+from splitbrain.systems.minitikv.reconcile.growth import simulate
+from splitbrain.systems.minitikv.reconcile.loop import rehearse
+from splitbrain.systems.minitikv.reconcile.nodes import spares, store_names
+from splitbrain.systems.minitikv.reconcile.plan import Step
+from splitbrain.systems.minitikv.reconcile.spec import read_spec
+from splitbrain.systems.minitikv.reconcile.state import StoreState
 
 
 def planned_steps(path: Path, directory: Path | None) -> list[Step]:

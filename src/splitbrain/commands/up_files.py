@@ -16,8 +16,8 @@ from splitbrain.contracts.toml_lines import line_index, line_of
 from splitbrain.env.nesting import decode_record
 from splitbrain.errors import MalformedFile, RequestError
 from splitbrain.history.text import read_text
-from splitbrain.reconcile.spec import ClusterSpec, InvalidSpec, check_change
-from splitbrain.reconcile.state import ClusterState
+from splitbrain.systems.minitikv.reconcile.spec import ClusterSpec, InvalidSpec, check_change
+from splitbrain.systems.minitikv.reconcile.state import ClusterState
 
 
 class Record(msgspec.Struct, kw_only=True):

@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 
 from splitbrain.contracts.testbed import Testbed
-from splitbrain.reconcile.testbed import node_status
+from splitbrain.systems.minitikv.reconcile.testbed import node_status
 
 
 class StoreStatus(msgspec.Struct, frozen=True, kw_only=True):

@@ -24,11 +24,11 @@ from splitbrain.kubernetes.observed import NodeStatus, Observation, observe
 from splitbrain.kubernetes.resource import KIND
 from splitbrain.kubernetes.spec import ResourceSpec, read_resource_spec
 from splitbrain.kubernetes.status import Condition, camel, conditions, status_of
-from splitbrain.reconcile.nodes import member_names, store_names
-from splitbrain.reconcile.plan import Step, next_step
-from splitbrain.reconcile.rules import Elasticity
-from splitbrain.reconcile.spec import ClusterSpec, InvalidSpec, check_change
-from splitbrain.reconcile.state import ClusterState
+from splitbrain.systems.minitikv.reconcile.nodes import member_names, store_names
+from splitbrain.systems.minitikv.reconcile.plan import Step, next_step
+from splitbrain.systems.minitikv.reconcile.rules import Elasticity
+from splitbrain.systems.minitikv.reconcile.spec import ClusterSpec, InvalidSpec, check_change
+from splitbrain.systems.minitikv.reconcile.state import ClusterState
 
 PODS, CLAIMS, SERVICES = "pods", "persistentvolumeclaims", "services"
 

@@ -21,14 +21,14 @@ from splitbrain.kubernetes.fields import Object
 from splitbrain.kubernetes.names import DEFAULT_DOMAIN
 from splitbrain.kubernetes.resource import GROUP, KIND, VERSION
 from splitbrain.kubernetes.spec import ResourceSpec
-from splitbrain.reconcile.nodes import (
+from splitbrain.systems.minitikv.reconcile.nodes import (
     member_config,
     member_names,
     site_of,
     store_config,
     store_names,
 )
-from splitbrain.reconcile.spec import ClusterSpec
+from splitbrain.systems.minitikv.reconcile.spec import ClusterSpec
 
 PORT = 20160
 CLUSTER_LABEL = f"{GROUP}/cluster"

@@ -31,15 +31,15 @@ from splitbrain.kubernetes.fields import (
 from splitbrain.kubernetes.objects import NAMES_ANNOTATION, NODE_LABEL, has_current_resources
 from splitbrain.kubernetes.problems import Problem, claim_problems, pod_problems
 from splitbrain.kubernetes.spec import ResourceSpec
-from splitbrain.reconcile.nodes import (
+from splitbrain.systems.minitikv.reconcile.nodes import (
     member_names,
     site_of,
     spares,
     store_names,
     store_number,
 )
-from splitbrain.reconcile.spec import ClusterSpec
-from splitbrain.reconcile.state import ClusterState, DriverState, StoreState
+from splitbrain.systems.minitikv.reconcile.spec import ClusterSpec
+from splitbrain.systems.minitikv.reconcile.state import ClusterState, DriverState, StoreState
 
 Membership: TypeAlias = Literal["joining", "up", "leaving", "gone"]
 _MEMBERSHIPS: Mapping[PdStoreState, Membership] = {

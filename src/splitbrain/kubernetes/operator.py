@@ -22,9 +22,9 @@ from splitbrain.kubernetes.names import check_image, check_namespace, cluster_do
 from splitbrain.kubernetes.objects import Owner
 from splitbrain.kubernetes.resource import GROUP, PLURAL, VERSION
 from splitbrain.kubernetes.spec import ResourceSpec
-from splitbrain.reconcile.rules import Elasticity
-from splitbrain.reconcile.state import Wish
-from splitbrain.reconcile.versions import delete_versions
+from splitbrain.systems.minitikv.reconcile.rules import Elasticity
+from splitbrain.systems.minitikv.reconcile.state import Wish
+from splitbrain.systems.minitikv.reconcile.versions import delete_versions
 
 LOOK_S = 2.0
 _COLLECT_S = 60.0

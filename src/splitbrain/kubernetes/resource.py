@@ -14,7 +14,7 @@ import msgspec
 from splitbrain.contracts.descriptions import describe
 from splitbrain.kubernetes.names import CLUSTER_NAME, NAME_LENGTH_MAX
 from splitbrain.kubernetes.spec import QUANTITY, ResourceName, Resources, ResourceSpec
-from splitbrain.reconcile.spec import SITE, Recovery, Rule
+from splitbrain.systems.minitikv.reconcile.spec import SITE, Recovery, Rule
 
 GROUP = "minitikv.splitbrain"
 VERSION = "v1alpha1"

@@ -8,9 +8,9 @@ because their old resources may be the reason why they do not run.
 from __future__ import annotations
 
 from splitbrain.kubernetes.observed import Observation, PodState
-from splitbrain.reconcile import plan
-from splitbrain.reconcile.plan import SETTLED, Step
-from splitbrain.reconcile.spec import ClusterSpec
+from splitbrain.systems.minitikv.reconcile import plan
+from splitbrain.systems.minitikv.reconcile.plan import SETTLED, Step
+from splitbrain.systems.minitikv.reconcile.spec import ClusterSpec
 
 _STABLE_S = 10.0
 """A Pod is ready once its port is open.  This is the time that it then gets to catch up."""

@@ -16,8 +16,8 @@ from typing import Any, Literal, TypeAlias
 
 import msgspec
 
-from splitbrain.reconcile.nodes import member_names
-from splitbrain.reconcile.spec import ClusterSpec, InvalidSpec, spec_of
+from splitbrain.systems.minitikv.reconcile.nodes import member_names
+from splitbrain.systems.minitikv.reconcile.spec import ClusterSpec, InvalidSpec, spec_of
 
 ResourceName: TypeAlias = Literal["cpu", "memory", "ephemeral-storage"]
 QUANTITY = (

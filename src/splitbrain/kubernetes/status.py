@@ -20,8 +20,8 @@ from splitbrain.kubernetes.fields import condition, write_time
 from splitbrain.kubernetes.observed import Observation, RegionCounts
 from splitbrain.kubernetes.problems import Problem
 from splitbrain.kubernetes.rollout import next_step, progress
-from splitbrain.reconcile.plan import SETTLED
-from splitbrain.reconcile.spec import ClusterSpec
+from splitbrain.systems.minitikv.reconcile.plan import SETTLED
+from splitbrain.systems.minitikv.reconcile.spec import ClusterSpec
 
 _START_S = 60.0
 """A node that has not joined this long after its Pod was created needs attention."""

@@ -30,10 +30,10 @@ from splitbrain.nemesis.base import Act, Outcome
 from splitbrain.nemesis.bundled import NEW_MEMBERS, Description
 from splitbrain.nemesis.ledger import Harm, Ledger
 from splitbrain.nemesis.needs import Needs, fills_all_stores
-from splitbrain.reconcile.loop import Reconciler
-from splitbrain.reconcile.plan import SETTLED
-from splitbrain.reconcile.spec import ClusterSpec, Recovery
-from splitbrain.reconcile.testbed import TestbedPlatform
+from splitbrain.systems.minitikv.reconcile.loop import Reconciler
+from splitbrain.systems.minitikv.reconcile.plan import SETTLED
+from splitbrain.systems.minitikv.reconcile.spec import ClusterSpec, Recovery
+from splitbrain.systems.minitikv.reconcile.testbed import TestbedPlatform
 
 _ROUNDS = 15
 """Rounds of two election timeouts that the removal or the replacement of a store may take."""

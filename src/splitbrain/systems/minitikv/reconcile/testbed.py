@@ -12,8 +12,13 @@ from typing import Any
 
 from splitbrain.contracts.system import RunningSystem
 from splitbrain.contracts.testbed import Node, Testbed
-from splitbrain.reconcile.plan import Step
-from splitbrain.reconcile.state import ClusterState, DriverState, Spare, StoreState
+from splitbrain.systems.minitikv.reconcile.plan import Step
+from splitbrain.systems.minitikv.reconcile.state import (
+    ClusterState,
+    DriverState,
+    Spare,
+    StoreState,
+)
 
 _STATUS_TIMEOUT_S = 0.5
 _GRACE_S = 1.5

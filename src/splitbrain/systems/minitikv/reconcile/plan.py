@@ -4,8 +4,8 @@ A store is added before another one is given up.  A store that is to be removed 
 placement driver moves its replicas, each in a change that keeps a majority.  Only then is its process
 ended.  One store leaves at a time, and only while all regions are complete.
 
-    >>> from splitbrain.reconcile.spec import spec_of
-    >>> from splitbrain.reconcile.state import ClusterState, Spare, StoreState
+    >>> from splitbrain.systems.minitikv.reconcile.spec import spec_of
+    >>> from splitbrain.systems.minitikv.reconcile.state import ClusterState, Spare, StoreState
     >>> three = tuple(StoreState(name=f"n{number}") for number in (1, 2, 3))
     >>> state = ClusterState(stores=three, spares=(Spare(name="n4"),))
     >>> next_step(spec_of({"stores": 3}), state)
@@ -24,8 +24,8 @@ from typing import Literal, TypeAlias
 import msgspec
 
 from splitbrain.contracts.durations import duration_words
-from splitbrain.reconcile.spec import ClusterSpec
-from splitbrain.reconcile.state import ClusterState, DriverState, StoreState
+from splitbrain.systems.minitikv.reconcile.spec import ClusterSpec
+from splitbrain.systems.minitikv.reconcile.state import ClusterState, DriverState, StoreState
 
 DISK_USE_MAX = 0.8
 """No store is removed if the disks of the others would then be fuller than this."""

@@ -13,10 +13,10 @@ import msgspec
 
 from splitbrain.contracts.durations import duration_words
 from splitbrain.errors import CannotError
-from splitbrain.reconcile.plan import Step, next_step, status
-from splitbrain.reconcile.rules import Elasticity
-from splitbrain.reconcile.spec import ClusterSpec
-from splitbrain.reconcile.state import ClusterState, StoreState, Wish
+from splitbrain.systems.minitikv.reconcile.plan import Step, next_step, status
+from splitbrain.systems.minitikv.reconcile.rules import Elasticity
+from splitbrain.systems.minitikv.reconcile.spec import ClusterSpec
+from splitbrain.systems.minitikv.reconcile.state import ClusterState, StoreState, Wish
 
 _RETRY_S = 5.0
 """How long to wait before a failed step is repeated."""
@@ -140,8 +140,8 @@ _CHANGES: dict[str, dict[str, Any]] = {
 def rehearse(spec: ClusterSpec, state: ClusterState, steps_max: int = 1000) -> list[Step]:
     """The steps that would follow if each succeeds and nothing else happens.
 
-    >>> from splitbrain.reconcile.spec import spec_of
-    >>> from splitbrain.reconcile.state import Spare, StoreState
+    >>> from splitbrain.systems.minitikv.reconcile.spec import spec_of
+    >>> from splitbrain.systems.minitikv.reconcile.state import Spare, StoreState
     >>> three = tuple(StoreState(name=f"n{number}") for number in (1, 2, 3))
     >>> state = ClusterState(stores=three, spares=(Spare(name="n4"),))
     >>> [str(step) for step in rehearse(spec_of({"stores": 4}), state)]

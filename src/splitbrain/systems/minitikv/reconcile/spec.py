@@ -25,7 +25,7 @@ The same struct is the ``spec`` of other formats, such as a Kubernetes resource:
     (5, 8, 60.0)
     >>> spec_of({"stores": 2})
     Traceback (most recent call last):
-    splitbrain.reconcile.spec.InvalidSpec: replicas: 3 replicas need 3 stores or more, and stores is 2
+    splitbrain.systems.minitikv.reconcile.spec.InvalidSpec: replicas: 3 replicas need 3 stores or more, and stores is 2
 """
 
 from __future__ import annotations

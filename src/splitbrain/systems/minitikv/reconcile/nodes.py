@@ -11,8 +11,8 @@ from collections.abc import Sequence
 
 from splitbrain.cluster.config import StoreConfig
 from splitbrain.cluster.pd.config import PdConfig
-from splitbrain.reconcile.spec import ClusterSpec
-from splitbrain.reconcile.state import Spare
+from splitbrain.systems.minitikv.reconcile.spec import ClusterSpec
+from splitbrain.systems.minitikv.reconcile.state import Spare
 
 SITE_LABEL = "zone"
 """The label by which the placement driver knows a store's site."""

@@ -15,8 +15,8 @@ from collections import deque
 from collections.abc import Iterable
 from statistics import fmean, linear_regression
 
-from splitbrain.reconcile.spec import ClusterSpec, Rule
-from splitbrain.reconcile.state import ClusterState, StoreState, Wish
+from splitbrain.systems.minitikv.reconcile.spec import ClusterSpec, Rule
+from splitbrain.systems.minitikv.reconcile.state import ClusterState, StoreState, Wish
 
 SCALE_IN_LOAD = 0.7
 """A store is removed if the others then stay below this share of each limit."""

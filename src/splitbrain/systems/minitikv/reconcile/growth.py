@@ -39,11 +39,17 @@ from splitbrain.cluster.pd.config import PdConfig
 from splitbrain.cluster.pd.state import Change, PdState, SaveRegions
 from splitbrain.contracts.durations import size_bytes
 from splitbrain.env.random import Random
-from splitbrain.reconcile import plan
-from splitbrain.reconcile.loop import Reconciler
-from splitbrain.reconcile.nodes import SITE_LABEL, site_of, spares, store_names, store_number
-from splitbrain.reconcile.spec import ClusterSpec
-from splitbrain.reconcile.state import ClusterState, StoreState
+from splitbrain.systems.minitikv.reconcile import plan
+from splitbrain.systems.minitikv.reconcile.loop import Reconciler
+from splitbrain.systems.minitikv.reconcile.nodes import (
+    SITE_LABEL,
+    site_of,
+    spares,
+    store_names,
+    store_number,
+)
+from splitbrain.systems.minitikv.reconcile.spec import ClusterSpec
+from splitbrain.systems.minitikv.reconcile.state import ClusterState, StoreState
 
 ROUND_S = 300.0
 DAY_S = 86_400.0
