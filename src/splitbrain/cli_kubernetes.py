@@ -27,6 +27,6 @@ def kubernetes(image: str, namespace: str) -> None:
         raise NotInstalled(
             "the package pyyaml is missing: pip install 'splitbrain[kubernetes]'"
         ) from None
-    from splitbrain.kubernetes.manifests import manifests
+    from splitbrain.systems.minitikv.kubernetes.manifests import manifests
 
     click.echo(yaml.safe_dump_all(manifests(image, namespace), sort_keys=False), nl=False)

@@ -7,9 +7,9 @@ import subprocess
 
 import pytest
 
-from splitbrain.kubernetes import objects
-from splitbrain.kubernetes.manifests import manifests
-from splitbrain.kubernetes.spec import Resources, ResourceSpec
+from splitbrain.systems.minitikv.kubernetes import objects
+from splitbrain.systems.minitikv.kubernetes.manifests import manifests
+from splitbrain.systems.minitikv.kubernetes.spec import Resources, ResourceSpec
 from tests.interop.conftest import installed
 
 VALIDATE = """

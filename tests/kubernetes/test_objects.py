@@ -18,14 +18,14 @@ from splitbrain.cluster.messages.pd import WatchTopologyReply
 from splitbrain.cluster.messages.pd_types import DownPeer, PdRegion, StoreMeta, StoreState
 from splitbrain.cluster.messages.region import Peer, Region
 from splitbrain.cluster.node import NodeConfig
-from splitbrain.kubernetes import objects
-from splitbrain.kubernetes.fields import write_time
-from splitbrain.kubernetes.observed import NodeStatus, observe
-from splitbrain.kubernetes.resource import spec_schema
-from splitbrain.kubernetes.rollout import next_step
-from splitbrain.kubernetes.spec import ResourceSpec, read_resource_spec
-from splitbrain.kubernetes.status import status_of
 from splitbrain.substrates.wheels import read_operator_source
+from splitbrain.systems.minitikv.kubernetes import objects
+from splitbrain.systems.minitikv.kubernetes.fields import write_time
+from splitbrain.systems.minitikv.kubernetes.observed import NodeStatus, observe
+from splitbrain.systems.minitikv.kubernetes.resource import spec_schema
+from splitbrain.systems.minitikv.kubernetes.rollout import next_step
+from splitbrain.systems.minitikv.kubernetes.spec import ResourceSpec, read_resource_spec
+from splitbrain.systems.minitikv.kubernetes.status import status_of
 from splitbrain.systems.minitikv.reconcile.spec import InvalidSpec
 
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
@@ -305,7 +305,7 @@ def test_the_image_has_what_the_operator_imports(tmp_path: Path) -> None:
     for name, content in read_operator_source().files.items():
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_bytes(content)
-    command = [sys.executable, "-m", "splitbrain.kubernetes"]
+    command = [sys.executable, "-m", "splitbrain.systems.minitikv.kubernetes"]
     environment = {**os.environ, "PYTHONPATH": str(tmp_path)}
     result = subprocess.run(
         command, cwd=tmp_path, env=environment, capture_output=True, text=True, check=False

@@ -17,10 +17,10 @@ from typing import Any
 import msgspec
 
 from splitbrain.cluster.node import NodeConfig
-from splitbrain.kubernetes.fields import Object
-from splitbrain.kubernetes.names import DEFAULT_DOMAIN
-from splitbrain.kubernetes.resource import GROUP, KIND, VERSION
-from splitbrain.kubernetes.spec import ResourceSpec
+from splitbrain.systems.minitikv.kubernetes.fields import Object
+from splitbrain.systems.minitikv.kubernetes.names import DEFAULT_DOMAIN
+from splitbrain.systems.minitikv.kubernetes.resource import GROUP, KIND, VERSION
+from splitbrain.systems.minitikv.kubernetes.spec import ResourceSpec
 from splitbrain.systems.minitikv.reconcile.nodes import (
     member_config,
     member_names,

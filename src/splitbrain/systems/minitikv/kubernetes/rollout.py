@@ -7,7 +7,7 @@ because their old resources may be the reason why they do not run.
 
 from __future__ import annotations
 
-from splitbrain.kubernetes.observed import Observation, PodState
+from splitbrain.systems.minitikv.kubernetes.observed import Observation, PodState
 from splitbrain.systems.minitikv.reconcile import plan
 from splitbrain.systems.minitikv.reconcile.plan import SETTLED, Step
 from splitbrain.systems.minitikv.reconcile.spec import ClusterSpec

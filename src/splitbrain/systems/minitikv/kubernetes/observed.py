@@ -19,7 +19,7 @@ from splitbrain.cluster.messages.pd import WatchTopologyReply
 from splitbrain.cluster.messages.pd_types import PdRegion, StoreMeta
 from splitbrain.cluster.messages.pd_types import StoreState as PdStoreState
 from splitbrain.cluster.messages.region import PeerRole
-from splitbrain.kubernetes.fields import (
+from splitbrain.systems.minitikv.kubernetes.fields import (
     Object,
     age_s,
     is_deleted,
@@ -28,9 +28,17 @@ from splitbrain.kubernetes.fields import (
     seconds_since,
     write_time,
 )
-from splitbrain.kubernetes.objects import NAMES_ANNOTATION, NODE_LABEL, has_current_resources
-from splitbrain.kubernetes.problems import Problem, claim_problems, pod_problems
-from splitbrain.kubernetes.spec import ResourceSpec
+from splitbrain.systems.minitikv.kubernetes.objects import (
+    NAMES_ANNOTATION,
+    NODE_LABEL,
+    has_current_resources,
+)
+from splitbrain.systems.minitikv.kubernetes.problems import (
+    Problem,
+    claim_problems,
+    pod_problems,
+)
+from splitbrain.systems.minitikv.kubernetes.spec import ResourceSpec
 from splitbrain.systems.minitikv.reconcile.nodes import (
     member_names,
     site_of,

@@ -7,7 +7,13 @@ from datetime import datetime
 
 import msgspec
 
-from splitbrain.kubernetes.fields import Object, age_s, condition, is_deleted, is_ready
+from splitbrain.systems.minitikv.kubernetes.fields import (
+    Object,
+    age_s,
+    condition,
+    is_deleted,
+    is_ready,
+)
 
 _SCHEDULING_GRACE_S = 10.0
 """A new Pod is normally unschedulable until its volume claim is bound."""

@@ -19,8 +19,8 @@ import aiohttp
 import kopf
 
 from splitbrain.errors import HostError
-from splitbrain.kubernetes.fields import Object
-from splitbrain.kubernetes.objects import Owner
+from splitbrain.systems.minitikv.kubernetes.fields import Object
+from splitbrain.systems.minitikv.kubernetes.objects import Owner
 
 _TIMEOUT = aiohttp.ClientTimeout(total=35)
 """Longer than an admission webhook may take, so that its failure is reported."""

@@ -1,6 +1,6 @@
 """The custom resource ``MinitikvCluster``.
 
-Its spec is a :class:`~splitbrain.kubernetes.spec.ResourceSpec`, and the schema that the API server
+Its spec is a :class:`~splitbrain.systems.minitikv.kubernetes.spec.ResourceSpec`, and the schema that the API server
 checks is derived from that type.  The server checks the name and each field alone.  Contradictions
 between fields are reported by the condition ``Degraded``.
 """
@@ -12,8 +12,13 @@ from typing import Any, get_args
 import msgspec
 
 from splitbrain.contracts.descriptions import describe
-from splitbrain.kubernetes.names import CLUSTER_NAME, NAME_LENGTH_MAX
-from splitbrain.kubernetes.spec import QUANTITY, ResourceName, Resources, ResourceSpec
+from splitbrain.systems.minitikv.kubernetes.names import CLUSTER_NAME, NAME_LENGTH_MAX
+from splitbrain.systems.minitikv.kubernetes.spec import (
+    QUANTITY,
+    ResourceName,
+    Resources,
+    ResourceSpec,
+)
 from splitbrain.systems.minitikv.reconcile.spec import SITE, Recovery, Rule
 
 GROUP = "minitikv.splitbrain"

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from splitbrain.kubernetes.names import check_image, check_namespace
-from splitbrain.kubernetes.resource import GROUP, PLURAL, definition
+from splitbrain.systems.minitikv.kubernetes.names import check_image, check_namespace
+from splitbrain.systems.minitikv.kubernetes.resource import GROUP, PLURAL, definition
 
 NAME = "minitikv-operator"
 
@@ -64,7 +64,13 @@ def _deployment(image: str, metadata: dict[str, str]) -> dict[str, Any]:
     container = {
         "name": "operator",
         "image": image,
-        "command": ["python", "-m", "splitbrain.kubernetes", image, metadata["namespace"]],
+        "command": [
+            "python",
+            "-m",
+            "splitbrain.systems.minitikv.kubernetes",
+            image,
+            metadata["namespace"],
+        ],
         "resources": {"requests": {"cpu": "50m", "memory": "128Mi"}},
         "securityContext": {
             "allowPrivilegeEscalation": False,

@@ -14,16 +14,21 @@ from msgspec.structs import replace
 
 from splitbrain.cluster.messages.pd_types import StoreState
 from splitbrain.errors import Definite, RequestError
-from splitbrain.kubernetes import objects, rollout
-from splitbrain.kubernetes.api import Api, Refusal
-from splitbrain.kubernetes.driver import PlacementDriver, open_driver
-from splitbrain.kubernetes.fields import Object, condition, is_deleted
-from splitbrain.kubernetes.names import check_cluster_name
-from splitbrain.kubernetes.objects import NODE_LABEL, PORT, Owner
-from splitbrain.kubernetes.observed import NodeStatus, Observation, observe
-from splitbrain.kubernetes.resource import KIND
-from splitbrain.kubernetes.spec import ResourceSpec, read_resource_spec
-from splitbrain.kubernetes.status import Condition, camel, conditions, status_of
+from splitbrain.systems.minitikv.kubernetes import objects, rollout
+from splitbrain.systems.minitikv.kubernetes.api import Api, Refusal
+from splitbrain.systems.minitikv.kubernetes.driver import PlacementDriver, open_driver
+from splitbrain.systems.minitikv.kubernetes.fields import Object, condition, is_deleted
+from splitbrain.systems.minitikv.kubernetes.names import check_cluster_name
+from splitbrain.systems.minitikv.kubernetes.objects import NODE_LABEL, PORT, Owner
+from splitbrain.systems.minitikv.kubernetes.observed import NodeStatus, Observation, observe
+from splitbrain.systems.minitikv.kubernetes.resource import KIND
+from splitbrain.systems.minitikv.kubernetes.spec import ResourceSpec, read_resource_spec
+from splitbrain.systems.minitikv.kubernetes.status import (
+    Condition,
+    camel,
+    conditions,
+    status_of,
+)
 from splitbrain.systems.minitikv.reconcile.nodes import member_names, store_names
 from splitbrain.systems.minitikv.reconcile.plan import Step, next_step
 from splitbrain.systems.minitikv.reconcile.rules import Elasticity

@@ -16,10 +16,10 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.kubernetes.fields import condition, write_time
-from splitbrain.kubernetes.observed import Observation, RegionCounts
-from splitbrain.kubernetes.problems import Problem
-from splitbrain.kubernetes.rollout import next_step, progress
+from splitbrain.systems.minitikv.kubernetes.fields import condition, write_time
+from splitbrain.systems.minitikv.kubernetes.observed import Observation, RegionCounts
+from splitbrain.systems.minitikv.kubernetes.problems import Problem
+from splitbrain.systems.minitikv.kubernetes.rollout import next_step, progress
 from splitbrain.systems.minitikv.reconcile.plan import SETTLED
 from splitbrain.systems.minitikv.reconcile.spec import ClusterSpec
 

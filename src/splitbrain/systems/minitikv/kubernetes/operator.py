@@ -15,13 +15,21 @@ import kopf
 import msgspec
 
 from splitbrain.errors import Definite, SplitbrainError
-from splitbrain.kubernetes.api import Refusal, login, open_api
-from splitbrain.kubernetes.look import Reconciliation, list_objects, member_addresses
-from splitbrain.kubernetes.manifests import NAME
-from splitbrain.kubernetes.names import check_image, check_namespace, cluster_domain
-from splitbrain.kubernetes.objects import Owner
-from splitbrain.kubernetes.resource import GROUP, PLURAL, VERSION
-from splitbrain.kubernetes.spec import ResourceSpec
+from splitbrain.systems.minitikv.kubernetes.api import Refusal, login, open_api
+from splitbrain.systems.minitikv.kubernetes.look import (
+    Reconciliation,
+    list_objects,
+    member_addresses,
+)
+from splitbrain.systems.minitikv.kubernetes.manifests import NAME
+from splitbrain.systems.minitikv.kubernetes.names import (
+    check_image,
+    check_namespace,
+    cluster_domain,
+)
+from splitbrain.systems.minitikv.kubernetes.objects import Owner
+from splitbrain.systems.minitikv.kubernetes.resource import GROUP, PLURAL, VERSION
+from splitbrain.systems.minitikv.kubernetes.spec import ResourceSpec
 from splitbrain.systems.minitikv.reconcile.rules import Elasticity
 from splitbrain.systems.minitikv.reconcile.state import Wish
 from splitbrain.systems.minitikv.reconcile.versions import delete_versions
