@@ -19,8 +19,8 @@ from splitbrain.printing import NumberRange
 if TYPE_CHECKING:
     from rich.live import Live
 
-    from splitbrain.commands.up import Served
     from splitbrain.commands.up_status import ClusterStatus
+    from splitbrain.systems.minitikv.up.cluster import Served
 
 _LOG_INTERVAL_S = 10.0
 
@@ -120,7 +120,7 @@ _LOG_INTERVAL_S = 10.0
 def up(mode: str, stores: int, pds: str, pd: str, as_json: bool, **arguments: Any) -> None:
     """Start a minitikv for your own client, until Ctrl-C; prints the addresses of PD."""
     from splitbrain.cluster.frontends.serving import PASSWORD, ServerOptions
-    from splitbrain.commands.up import Form, Shape, bring_up
+    from splitbrain.systems.minitikv.up.cluster import Form, Shape, bring_up
 
     spec, dry_run = arguments["spec_path"], arguments["dry_run"]
     shape: Form = Shape(mode=mode, stores=stores, pds=int(pds), pd=pd)

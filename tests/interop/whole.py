@@ -12,7 +12,7 @@ import msgspec
 
 from splitbrain.cluster.messages import pd
 from splitbrain.cluster.rpc.grpc_caller import GrpcCaller
-from splitbrain.commands.up import Shape
+from splitbrain.systems.minitikv.up.cluster import Shape
 from tests.cluster.rpc.processes import Cluster, find_port
 
 __all__ = ["WholeCluster", "founded"]

@@ -18,7 +18,6 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.commands.up import Viewer
 from splitbrain.commands.up_files import (
     Record,
     read_record,
@@ -44,6 +43,7 @@ from splitbrain.systems.minitikv.reconcile.testbed import TestbedPlatform
 from splitbrain.systems.minitikv.reconcile.versions import delete_versions
 from splitbrain.systems.minitikv.running import NodePlan, RunningMinitikv
 from splitbrain.systems.minitikv.system import SCALE
+from splitbrain.systems.minitikv.up.cluster import Viewer
 
 _POLL_S = 0.5
 _REPORT_AFTER_S = 3.0

@@ -1,0 +1,1 @@
+"""The local minitikv cluster of ``splitbrain up``."""
