@@ -125,7 +125,7 @@ def up(mode: str, stores: int, pds: str, pd: str, as_json: bool, **arguments: An
     spec, dry_run = arguments["spec_path"], arguments["dry_run"]
     shape: Form = Shape(mode=mode, stores=stores, pds=int(pds), pd=pd)
     if spec is not None:
-        from splitbrain.commands.up_declared import Declared
+        from splitbrain.systems.minitikv.up.declared import Declared
 
         _refuse_options_of_spec()
         if arguments["growth"] is not None and not dry_run:
