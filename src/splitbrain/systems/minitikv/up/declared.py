@@ -18,13 +18,6 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.commands.up_files import (
-    Record,
-    read_record,
-    read_state,
-    write_record,
-    write_state,
-)
 from splitbrain.contracts.testbed import Testbed
 from splitbrain.errors import Definite, HostError, RequestError, Unsupported
 from splitbrain.systems.minitikv.reconcile.loop import Reconciler
@@ -44,6 +37,13 @@ from splitbrain.systems.minitikv.reconcile.versions import delete_versions
 from splitbrain.systems.minitikv.running import NodePlan, RunningMinitikv
 from splitbrain.systems.minitikv.system import SCALE
 from splitbrain.systems.minitikv.up.cluster import Viewer
+from splitbrain.systems.minitikv.up.files import (
+    Record,
+    read_record,
+    read_state,
+    write_record,
+    write_state,
+)
 
 _POLL_S = 0.5
 _REPORT_AFTER_S = 3.0

@@ -7,7 +7,6 @@ from pathlib import Path
 
 import msgspec
 
-from splitbrain.commands.up_files import read_record, read_state
 from splitbrain.contracts.durations import size_words
 from splitbrain.systems.minitikv.reconcile.growth import simulate
 from splitbrain.systems.minitikv.reconcile.loop import rehearse
@@ -15,6 +14,7 @@ from splitbrain.systems.minitikv.reconcile.nodes import spares, store_names
 from splitbrain.systems.minitikv.reconcile.plan import Step
 from splitbrain.systems.minitikv.reconcile.spec import read_spec
 from splitbrain.systems.minitikv.reconcile.state import StoreState
+from splitbrain.systems.minitikv.up.files import read_record, read_state
 
 
 def planned_steps(path: Path, directory: Path | None) -> list[Step]:
