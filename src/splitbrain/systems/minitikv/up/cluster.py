@@ -31,12 +31,6 @@ import msgspec
 from splitbrain.cluster.config import StoreConfig
 from splitbrain.cluster.frontends.serving import ServerOptions, serving
 from splitbrain.cluster.pd.config import PdConfig
-from splitbrain.commands.up_status import (
-    ClusterStatus,
-    cluster_status,
-    has_leader,
-    node_statuses,
-)
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.testbed import Node, RunInfo, Testbed
 from splitbrain.env.nesting import decode_record
@@ -50,6 +44,12 @@ from splitbrain.substrates.local import LocalSubstrate
 from splitbrain.substrates.tools.private import make_private, private_path, remove_private
 from splitbrain.systems.minitikv.running import NodePlan, RunningMinitikv, start_nodes
 from splitbrain.systems.minitikv.system import SCALE
+from splitbrain.systems.minitikv.up.status import (
+    ClusterStatus,
+    cluster_status,
+    has_leader,
+    node_statuses,
+)
 
 T = TypeVar("T")
 
