@@ -14,10 +14,7 @@ import click
 import msgspec
 
 import splitbrain
-from splitbrain.contracts.settings import SETTINGS
-from splitbrain.env.nesting import NestedTooDeeply, check_json_depth
-from splitbrain.errors import RequestError
-from splitbrain.printing import (
+from splitbrain.commands.printing import (
     JSON,
     LOAD,
     POSITIVE,
@@ -35,6 +32,9 @@ from splitbrain.printing import (
     tally,
     verdict_counts,
 )
+from splitbrain.contracts.settings import SETTINGS
+from splitbrain.env.nesting import NestedTooDeeply, check_json_depth
+from splitbrain.errors import RequestError
 
 TALLY_ABOVE = 10
 """If more paths are checked, a last line counts their verdicts."""

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import click
 
+from splitbrain.commands.printing import leave
 from splitbrain.errors import RequestError
-from splitbrain.printing import leave
 
 
 @click.command()

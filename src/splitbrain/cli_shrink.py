@@ -11,8 +11,16 @@ from typing import TYPE_CHECKING
 import click
 import msgspec
 
+from splitbrain.commands.printing import (
+    JSON,
+    LOAD,
+    POSITIVE,
+    STORE,
+    leave,
+    print_finished,
+    run_row,
+)
 from splitbrain.live import LiveLine
-from splitbrain.printing import JSON, LOAD, POSITIVE, STORE, leave, print_finished, run_row
 from splitbrain.results.text import plural
 
 if TYPE_CHECKING:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 import click
 import msgspec
 
-from splitbrain.printing import JSON, STORE
+from splitbrain.commands.printing import JSON, STORE
 
 if TYPE_CHECKING:
     from splitbrain.results.trends.series import Series

@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING, Any, NoReturn
 import click
 import msgspec
 
+from splitbrain.commands.printing import JSON, STORE, error_row, leave
 from splitbrain.errors import RequestError
-from splitbrain.printing import JSON, STORE, error_row, leave
 
 if TYPE_CHECKING:
     from splitbrain.results.prune import Retention

@@ -10,8 +10,8 @@ import click
 import msgspec
 
 from splitbrain.cli_drill import FILE, JOBS, refuse
+from splitbrain.commands.printing import JSON, STORE, leave
 from splitbrain.errors import RequestError
-from splitbrain.printing import JSON, STORE, leave
 
 
 @click.command()
