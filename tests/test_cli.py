@@ -14,9 +14,9 @@ import pytest
 from click.testing import CliRunner, Result
 
 from splitbrain.cli import main
+from splitbrain.commands.live import LiveLine
 from splitbrain.contracts.spec import LeftOut, ScheduledFault, ScriptedOperation, TestSpec
 from splitbrain.harness.driver import Progress
-from splitbrain.live import LiveLine
 from splitbrain.runner.specify import rerun_command
 
 KEYS = {

@@ -15,11 +15,11 @@ import click
 import msgspec
 
 from splitbrain.cli_drill import JOBS
+from splitbrain.commands.live import LiveLine
 from splitbrain.commands.printing import JSON, LOAD, POSITIVE, STORE, leave, setting_option
 from splitbrain.contracts.durations import duration_words
 from splitbrain.contracts.settings import SETTINGS
 from splitbrain.errors import HostError, RequestError
-from splitbrain.live import LiveLine
 from splitbrain.results.text import plural
 
 if TYPE_CHECKING:

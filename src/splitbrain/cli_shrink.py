@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 import click
 import msgspec
 
+from splitbrain.commands.live import LiveLine
 from splitbrain.commands.printing import (
     JSON,
     LOAD,
@@ -20,7 +21,6 @@ from splitbrain.commands.printing import (
     print_finished,
     run_row,
 )
-from splitbrain.live import LiveLine
 from splitbrain.results.text import plural
 
 if TYPE_CHECKING:

@@ -20,8 +20,8 @@ from splitbrain.cli_drill.words import (
     seeds_text,
     summary,
 )
+from splitbrain.commands.live import LiveLine
 from splitbrain.contracts.durations import duration_words
-from splitbrain.live import LiveLine
 
 
 def print_plan(plan: Plan, *, as_json: bool, jobs: int = 1) -> None:
