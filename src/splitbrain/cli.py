@@ -302,7 +302,7 @@ def check(
     or --txn unless its format or its store directory determines the model.
     """
     start_s = time.monotonic()
-    from splitbrain.cli_check import Request, check_paths
+    from splitbrain.commands.check import Request, check_paths
     from splitbrain.runner.check_options import CheckOptions
     from splitbrain.runner.judge import worst_exit
 

@@ -14,7 +14,7 @@ from random import Random
 import pytest
 from click.testing import Result
 
-from splitbrain import cli_check
+from splitbrain.commands import check as cli_check
 
 Invoke = Callable[..., Result]
 OneLine = Callable[[Result], str]
