@@ -49,7 +49,7 @@ def _test_settings(command: Callable[..., Any]) -> Callable[..., Any]:
 
 
 _MODULES = {
-    "compare": "splitbrain.cli_compare",
+    "compare": "splitbrain.commands.compare",
     "drill": "splitbrain.cli_drill",
     "edge": "splitbrain.cli_edge",
     "experiment": "splitbrain.cli_experiment",
