@@ -50,7 +50,7 @@ def _test_settings(command: Callable[..., Any]) -> Callable[..., Any]:
 
 _MODULES = {
     "compare": "splitbrain.commands.compare",
-    "drill": "splitbrain.cli_drill",
+    "drill": "splitbrain.commands.drill",
     "edge": "splitbrain.cli_edge",
     "experiment": "splitbrain.cli_experiment",
     "export": "splitbrain.cli_export",
@@ -59,7 +59,7 @@ _MODULES = {
     "kubernetes": "splitbrain.cli_kubernetes",
     "mark": "splitbrain.cli_mark",
     "new": "splitbrain.cli_new",
-    "prune": "splitbrain.cli_drill",
+    "prune": "splitbrain.commands.drill",
     "replay": "splitbrain.cli_shrink",
     "selftest": "splitbrain.cli_hunt",
     "serve": "splitbrain.cli_serve",

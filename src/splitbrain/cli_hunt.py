@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 import click
 import msgspec
 
-from splitbrain.cli_drill import JOBS
+from splitbrain.commands.drill import JOBS
 from splitbrain.commands.live import LiveLine
 from splitbrain.commands.printing import JSON, LOAD, POSITIVE, STORE, leave, setting_option
 from splitbrain.contracts.durations import duration_words

@@ -9,7 +9,7 @@ from typing import Any
 import click
 import msgspec
 
-from splitbrain.cli_drill import FILE, JOBS, refuse
+from splitbrain.commands.drill import FILE, JOBS, refuse
 from splitbrain.commands.printing import JSON, STORE, leave
 from splitbrain.errors import RequestError
 

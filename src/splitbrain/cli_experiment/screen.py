@@ -11,8 +11,8 @@ import click
 from splitbrain.campaigns.drill.plan import Plan
 from splitbrain.campaigns.experiment.execution import plan_of, setting_words
 from splitbrain.campaigns.experiment.form import Experiment
-from splitbrain.cli_drill.screen import Screen as DrillScreen
-from splitbrain.cli_drill.words import plan_text, seeds_text
+from splitbrain.commands.drill.screen import Screen as DrillScreen
+from splitbrain.commands.drill.words import plan_text, seeds_text
 from splitbrain.commands.printing import aligned
 from splitbrain.results.drill.cases import symbol
 from splitbrain.results.experiment.outcome_text import figure_rows, headline, ranking_text

@@ -11,7 +11,7 @@ import click
 from splitbrain.campaigns.drill.execution import DrillResult
 from splitbrain.campaigns.drill.plan import Plan
 from splitbrain.campaigns.drill.runner import RunReport
-from splitbrain.cli_drill.words import (
+from splitbrain.commands.drill.words import (
     drill_row,
     plain_table,
     plan_rows,

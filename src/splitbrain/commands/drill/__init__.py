@@ -84,7 +84,7 @@ def drill(file: Path, as_json: bool, dry_run: bool, jobs: int | None, **argument
     from splitbrain.campaigns.drill.form import MalformedDrill
     from splitbrain.campaigns.drill.jobs import jobs_here
     from splitbrain.campaigns.drill.matrix import Catalogs
-    from splitbrain.cli_drill.screen import Screen, print_plan
+    from splitbrain.commands.drill.screen import Screen, print_plan
     from splitbrain.contracts.durations import duration_s, shard_of
 
     request = Request(
@@ -124,7 +124,7 @@ def prune(store: Path, dry_run: bool, **arguments: Any) -> None:
     """Remove old runs and drills; never the latest failure, unfinished runs or foreign files."""
     from datetime import UTC, datetime
 
-    from splitbrain.cli_drill.words import pruned_text
+    from splitbrain.commands.drill.words import pruned_text
     from splitbrain.results.prune import prune as prune_store
 
     retention = _retention(arguments)
