@@ -51,7 +51,7 @@ def _test_settings(command: Callable[..., Any]) -> Callable[..., Any]:
 _MODULES = {
     "compare": "splitbrain.commands.compare",
     "drill": "splitbrain.commands.drill",
-    "edge": "splitbrain.cli_edge",
+    "edge": "splitbrain.commands.edge",
     "experiment": "splitbrain.cli_experiment",
     "export": "splitbrain.cli_export",
     "hunt": "splitbrain.cli_hunt",
