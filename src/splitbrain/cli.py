@@ -52,7 +52,7 @@ _MODULES = {
     "compare": "splitbrain.commands.compare",
     "drill": "splitbrain.commands.drill",
     "edge": "splitbrain.commands.edge",
-    "experiment": "splitbrain.cli_experiment",
+    "experiment": "splitbrain.commands.experiment",
     "export": "splitbrain.cli_export",
     "hunt": "splitbrain.cli_hunt",
     "image": "splitbrain.cli_image",

@@ -47,7 +47,7 @@ def experiment(
     from splitbrain.campaigns.drill.matrix import Catalogs, name_of, shipped
     from splitbrain.campaigns.experiment.execution import perform, plan_of
     from splitbrain.campaigns.experiment.form import read_experiment
-    from splitbrain.cli_experiment.screen import Screen, plan_row, print_plan
+    from splitbrain.commands.experiment.screen import Screen, plan_row, print_plan
     from splitbrain.results.experiment.claims import read_claims, write_claims
     from splitbrain.results.experiment.record import EXPERIMENTS
     from splitbrain.runner.judge import worst_exit
