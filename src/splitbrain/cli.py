@@ -53,7 +53,7 @@ _MODULES = {
     "drill": "splitbrain.commands.drill",
     "edge": "splitbrain.commands.edge",
     "experiment": "splitbrain.commands.experiment",
-    "export": "splitbrain.cli_export",
+    "export": "splitbrain.commands.export",
     "hunt": "splitbrain.cli_hunt",
     "image": "splitbrain.cli_image",
     "kubernetes": "splitbrain.cli_kubernetes",
