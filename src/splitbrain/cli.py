@@ -54,14 +54,14 @@ _MODULES = {
     "edge": "splitbrain.commands.edge",
     "experiment": "splitbrain.commands.experiment",
     "export": "splitbrain.commands.export",
-    "hunt": "splitbrain.cli_hunt",
+    "hunt": "splitbrain.commands.hunt",
     "image": "splitbrain.cli_image",
     "kubernetes": "splitbrain.cli_kubernetes",
     "mark": "splitbrain.cli_mark",
     "new": "splitbrain.cli_new",
     "prune": "splitbrain.commands.drill",
     "replay": "splitbrain.cli_shrink",
-    "selftest": "splitbrain.cli_hunt",
+    "selftest": "splitbrain.commands.hunt",
     "serve": "splitbrain.cli_serve",
     "shrink": "splitbrain.cli_shrink",
     "trends": "splitbrain.cli_trends",
@@ -432,7 +432,7 @@ def list_(kind: str, directory: Path | None, as_json: bool, load: tuple[str, ...
     catalog = catalogs.load(load, catalogs.builtin())
     rows = listing(kind, catalog)
     if kind == "places":
-        from splitbrain.cli_hunt import print_places
+        from splitbrain.commands.hunt import print_places
 
         print_places(rows, directory, catalog, as_json=as_json)
         return

@@ -18,8 +18,8 @@ from splitbrain.campaigns.hunt.selftest import hunt_each, selftest_exit
 from splitbrain.campaigns.hunt.steering import Choice, Steering
 from splitbrain.campaigns.hunt.tasks import Outcome, Report, Run, Shrink, perform
 from splitbrain.campaigns.hunt.workers import LocalWorkers, OneByOne
-from splitbrain.cli_hunt import Screen
 from splitbrain.cluster.client.region_client import Background
+from splitbrain.commands.hunt import Screen
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import RequestError
 from splitbrain.nemesis.faults.failpoint import FailPointFamily
