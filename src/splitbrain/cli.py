@@ -56,7 +56,7 @@ _MODULES = {
     "export": "splitbrain.commands.export",
     "hunt": "splitbrain.commands.hunt",
     "image": "splitbrain.cli_image",
-    "kubernetes": "splitbrain.cli_kubernetes",
+    "kubernetes": "splitbrain.commands.kubernetes",
     "mark": "splitbrain.cli_mark",
     "new": "splitbrain.cli_new",
     "prune": "splitbrain.commands.drill",
