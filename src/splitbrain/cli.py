@@ -57,7 +57,7 @@ _MODULES = {
     "hunt": "splitbrain.commands.hunt",
     "image": "splitbrain.cli_image",
     "kubernetes": "splitbrain.commands.kubernetes",
-    "mark": "splitbrain.cli_mark",
+    "mark": "splitbrain.commands.mark",
     "new": "splitbrain.cli_new",
     "prune": "splitbrain.commands.drill",
     "replay": "splitbrain.cli_shrink",
