@@ -62,7 +62,7 @@ _MODULES = {
     "prune": "splitbrain.commands.drill",
     "replay": "splitbrain.cli_shrink",
     "selftest": "splitbrain.commands.hunt",
-    "serve": "splitbrain.cli_serve",
+    "serve": "splitbrain.commands.serve",
     "shrink": "splitbrain.cli_shrink",
     "trends": "splitbrain.cli_trends",
     "up": "splitbrain.cli_up",
