@@ -60,10 +60,10 @@ _MODULES = {
     "mark": "splitbrain.commands.mark",
     "new": "splitbrain.cli_new",
     "prune": "splitbrain.commands.drill",
-    "replay": "splitbrain.cli_shrink",
+    "replay": "splitbrain.commands.shrink",
     "selftest": "splitbrain.commands.hunt",
     "serve": "splitbrain.commands.serve",
-    "shrink": "splitbrain.cli_shrink",
+    "shrink": "splitbrain.commands.shrink",
     "trends": "splitbrain.cli_trends",
     "up": "splitbrain.cli_up",
 }
