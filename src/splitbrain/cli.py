@@ -65,7 +65,7 @@ _MODULES = {
     "serve": "splitbrain.commands.serve",
     "shrink": "splitbrain.commands.shrink",
     "trends": "splitbrain.cli_trends",
-    "up": "splitbrain.cli_up",
+    "up": "splitbrain.commands.up",
 }
 """The modules of the commands that are not defined here."""
 
