@@ -58,7 +58,7 @@ _MODULES = {
     "image": "splitbrain.cli_image",
     "kubernetes": "splitbrain.commands.kubernetes",
     "mark": "splitbrain.commands.mark",
-    "new": "splitbrain.cli_new",
+    "new": "splitbrain.commands.new",
     "prune": "splitbrain.commands.drill",
     "replay": "splitbrain.commands.shrink",
     "selftest": "splitbrain.commands.hunt",
