@@ -64,7 +64,7 @@ _MODULES = {
     "selftest": "splitbrain.commands.hunt",
     "serve": "splitbrain.commands.serve",
     "shrink": "splitbrain.commands.shrink",
-    "trends": "splitbrain.cli_trends",
+    "trends": "splitbrain.commands.trends",
     "up": "splitbrain.commands.up",
 }
 """The modules of the commands that are not defined here."""
