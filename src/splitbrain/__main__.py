@@ -27,7 +27,7 @@ def main() -> NoReturn:
 
 def _print_error(error: BaseException) -> None:
     try:
-        from splitbrain.unforeseen import tell_unforeseen
+        from splitbrain.errors import tell_unforeseen
 
         is_interrupt = isinstance(error, KeyboardInterrupt)
         message = "interrupted" if is_interrupt else tell_unforeseen(error)

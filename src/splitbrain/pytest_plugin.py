@@ -211,10 +211,9 @@ class Runner:
 
     def run(self, words: Mapping[str, Any]) -> TrialResult:
         __tracebackhide__ = True
-        from splitbrain.errors import SplitbrainError, Unsupported
+        from splitbrain.errors import SplitbrainError, Unsupported, tell_unforeseen
         from splitbrain.runner.run import Abandoned
         from splitbrain.runner.trial import run_trial
-        from splitbrain.unforeseen import tell_unforeseen
 
         substrate = self._item.config.getoption("--splitbrain-on")
         words = words if substrate is None else {**words, "on": substrate}

@@ -16,10 +16,9 @@ from splitbrain.campaigns.drill.matrix import Scenario
 from splitbrain.campaigns.drill.verdicts import figures_of, shortfalls
 from splitbrain.checkers.renamed_kinds import matches_expected
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.errors import CannotError, RequestError, SplitbrainError
+from splitbrain.errors import CannotError, RequestError, SplitbrainError, tell_unforeseen
 from splitbrain.results.drill.record import RunRecord
 from splitbrain.runner.run import Abandoned, Finished
-from splitbrain.unforeseen import tell_unforeseen
 
 Run = Callable[[TestSpec, Path], Finished]
 """Runs one test, with its run directory made in the given store."""

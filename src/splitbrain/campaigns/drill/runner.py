@@ -36,12 +36,11 @@ from splitbrain.campaigns.drill.verdicts import (
     scenario_status,
     skipped_why,
 )
-from splitbrain.errors import SplitbrainError
+from splitbrain.errors import SplitbrainError, tell_unforeseen
 from splitbrain.results.ci import CiJob
 from splitbrain.results.drill.outputs import record_json
 from splitbrain.results.drill.record import DrillRecord, RunRecord, ScenarioRecord, Status
 from splitbrain.results.runs import at_work, write_bytes
-from splitbrain.unforeseen import tell_unforeseen
 
 
 class DrillSettings(msgspec.Struct, frozen=True, kw_only=True):

@@ -25,7 +25,7 @@ from starlette.responses import FileResponse, RedirectResponse, Response
 from starlette.routing import Route
 
 from splitbrain.env.nesting import refuse_deep_nesting
-from splitbrain.errors import MalformedFile, SplitbrainError
+from splitbrain.errors import MalformedFile, SplitbrainError, tell_unforeseen
 from splitbrain.results.compare import compare_runs, comparison_page
 from splitbrain.results.serve.guards import Access, Guards
 from splitbrain.results.serve.live_run import LiveRuns
@@ -35,7 +35,6 @@ from splitbrain.results.store_index.entry import StoreEntry
 from splitbrain.results.store_index.index import SearchPage, StoreIndex
 from splitbrain.results.store_index.links import check_run_links
 from splitbrain.results.trends import trend_page
-from splitbrain.unforeseen import tell_unforeseen
 
 _PAGES: Final = ("report.html", "index.html")
 """The HTML reports that a run, drill, experiment or hunt may have."""
