@@ -8,8 +8,11 @@ from typing import Any
 import pytest
 import sqlglot
 from pymysql.constants import FIELD_TYPE
+from splitbrain.data_access import packets
+from splitbrain.data_access.columns import columns_of, stored
 from splitbrain.data_access.conditions import Reads, reads_of
 from splitbrain.data_access.expressions import as_bytes, check, evaluate, literal, with_inserted
+from splitbrain.data_access.refusals import SqlError
 from splitbrain.data_access.schema import FIRST_DATABASE, define, filtered, show
 from splitbrain.data_access.sessions import Session, numbered, parsed
 from splitbrain.data_access.statements import (
@@ -19,13 +22,9 @@ from splitbrain.data_access.statements import (
     select_values,
     table_name,
 )
+from splitbrain.data_access.tables import Column, Span, Table, Tables
 from splitbrain.data_access.variables import LEVELS, VERSION, Variables
 from sqlglot import exp
-
-from splitbrain.data_access import packets
-from splitbrain.data_access.columns import columns_of, stored
-from splitbrain.data_access.refusals import SqlError
-from splitbrain.data_access.tables import Column, Span, Table, Tables
 
 CREATE = "CREATE TABLE t (id INT PRIMARY KEY, v VARCHAR(5) DEFAULT 'x')"
 

@@ -256,19 +256,13 @@ class Options:
     def __setattr__(self, name: str, value: Any) -> None:
         raise AttributeError(f"{type(self).__name__} is immutable")
 
-    def __eq__(self, other: object) -> bool:
-        return type(other) is type(self) and vars(other) == vars(self)
-
-    def __hash__(self) -> int:
-        return hash(tuple(vars(self).items()))
-
     def __repr__(self) -> str:
         values = ", ".join(f"{name}={value!r}" for name, value in vars(self).items())
         return f"{type(self).__name__}({values})"
 
 
 @cache
-def _declarations(options: type) -> Mapping[str, Option]:
+def _declarations(options: type[Options]) -> Mapping[str, Option]:
     annotations = get_type_hints(options)
     return {
         attribute.replace("_", "-"): _with_type(

@@ -48,7 +48,6 @@ NODE = (
     "cluster/**/*.py",
     "env/**/*.py",
     "errors.py",
-    "nesting.py",
     "substrates/__init__.py",
     *AGENT,
 )
@@ -62,8 +61,8 @@ OPERATOR = (
     "contracts/toml_lines.py",
     "history/__init__.py",
     "history/text.py",
-    "kubernetes/*.py",
-    "reconcile/*.py",
+    "systems/minitikv/kubernetes/*.py",
+    "systems/minitikv/reconcile/*.py",
 )
 """What the operator for Kubernetes runs, and the nodes of its clusters."""
 

@@ -9,7 +9,6 @@ from decimal import Decimal
 from typing import Any, Final
 
 from pymysql.constants import ER
-from sqlglot import exp
 
 from splitbrain.cluster.frontends.refusals import SqlError, unsupported
 from splitbrain.cluster.frontends.sql.values import (
@@ -172,10 +171,3 @@ def indexed(columns: Sequence[Column], name: str, value: Any) -> Any:
         return as_bytes(value) if isinstance(value, str | bytes) else None
     is_exact = column.kind == "text" and isinstance(value, str) and is_utf8(value)
     return value if is_exact and (not column.pads or is_plain_key(column, value)) else None
-
-
-def columns_of(create: exp.Create) -> tuple[tuple[str, ...], tuple[Column, ...]]:
-    """The primary key and the columns of a CREATE TABLE; kept for programs of the first release."""
-    from splitbrain._compat.sql import statements
-
-    return statements.columns_of(create)

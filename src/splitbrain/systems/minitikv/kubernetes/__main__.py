@@ -1,4 +1,4 @@
-"""The operator's process: ``python -m splitbrain.systems.minitikv.kubernetes IMAGE NAMESPACE``; see ``manifests``."""
+"""The operator's process.  ``manifests`` starts it with the arguments IMAGE and NAMESPACE."""
 
 import asyncio
 import logging

@@ -1,6 +1,6 @@
 """The custom resource ``MinitikvCluster``.
 
-Its spec is a :class:`~splitbrain.systems.minitikv.kubernetes.spec.ResourceSpec`, and the schema that the API server
+Its spec is a ``spec.ResourceSpec``, and the schema that the API server
 checks is derived from that type.  The server checks the name and each field alone.  Contradictions
 between fields are reported by the condition ``Degraded``.
 """

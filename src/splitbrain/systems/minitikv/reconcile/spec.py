@@ -23,9 +23,11 @@ The same struct is the ``spec`` of other formats, such as a Kubernetes resource:
     >>> spec = spec_of({"stores": 5, "max_stores": 8})
     >>> spec.stores, spec.store_limit, spec.recovery.replace_after_s
     (5, 8, 60.0)
-    >>> spec_of({"stores": 2})
-    Traceback (most recent call last):
-    splitbrain.systems.minitikv.reconcile.spec.InvalidSpec: replicas: 3 replicas need 3 stores or more, and stores is 2
+    >>> try:
+    ...     spec_of({"stores": 2})
+    ... except InvalidSpec as error:
+    ...     print(error)
+    replicas: 3 replicas need 3 stores or more, and stores is 2
 """
 
 from __future__ import annotations
