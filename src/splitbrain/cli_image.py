@@ -10,8 +10,8 @@ import click
 import msgspec
 
 if TYPE_CHECKING:
-    from splitbrain.commands.image import Built
     from splitbrain.substrates.docker.image.base import Step
+    from splitbrain.substrates.docker.image.builder import Built
 
 
 @click.group()
@@ -47,7 +47,7 @@ def build(
     as_json: bool,
 ) -> None:
     """Build the image from this splitbrain, unless it is up to date."""
-    from splitbrain.commands.image import build_image
+    from splitbrain.substrates.docker.image.builder import build_image
 
     result = build_image(
         base=base,
