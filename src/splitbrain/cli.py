@@ -55,7 +55,7 @@ _MODULES = {
     "experiment": "splitbrain.commands.experiment",
     "export": "splitbrain.commands.export",
     "hunt": "splitbrain.commands.hunt",
-    "image": "splitbrain.cli_image",
+    "image": "splitbrain.commands.image",
     "kubernetes": "splitbrain.commands.kubernetes",
     "mark": "splitbrain.commands.mark",
     "new": "splitbrain.commands.new",
