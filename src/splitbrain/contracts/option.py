@@ -227,7 +227,7 @@ class Options:
 
     def __init__(self, **values: Any) -> None:
         """Take values by attribute name; the other options get their defaults."""
-        for name, declared in _declarations(type(self)).items():
+        for name, declared in self._declarations().items():
             attribute = name.replace("-", "_")
             vars(self)[attribute] = declared.convert(
                 name, values.pop(attribute, declared.default)
@@ -239,13 +239,13 @@ class Options:
     def of(cls, source: TestSpec | Mapping[str, Any], /, **defaults: Any) -> Self:
         """The values in a spec or in its ``options``.  Keyword arguments replace declared defaults."""
         given = source.options if isinstance(source, TestSpec) else source
-        names = _declarations(cls).keys() & given.keys()
+        names = cls._declarations().keys() & given.keys()
         return cls(**defaults | {name.replace("-", "_"): given[name] for name in names})
 
     @classmethod
     def declarations(cls) -> dict[str, Option]:
         """The options by their names on the command line, for a module's ``OPTIONS`` table."""
-        return dict(_declarations(cls))
+        return dict(cls._declarations())
 
     @classmethod
     def named(cls, **values: Scalar) -> dict[str, Scalar]:
@@ -253,25 +253,25 @@ class Options:
         cls(**values)
         return {name.replace("_", "-"): value for name, value in values.items()}
 
+    @classmethod
+    @cache
+    def _declarations(cls) -> Mapping[str, Option]:
+        annotations = get_type_hints(cls)
+        return {
+            attribute.replace("_", "-"): _with_type(
+                declared, annotations[attribute], vars(base)["_owner"]
+            )
+            for base in reversed(cls.__mro__)
+            for attribute, declared in vars(base).items()
+            if isinstance(declared, Option)
+        }
+
     def __setattr__(self, name: str, value: Any) -> None:
         raise AttributeError(f"{type(self).__name__} is immutable")
 
     def __repr__(self) -> str:
         values = ", ".join(f"{name}={value!r}" for name, value in vars(self).items())
         return f"{type(self).__name__}({values})"
-
-
-@cache
-def _declarations(options: type[Options]) -> Mapping[str, Option]:
-    annotations = get_type_hints(options)
-    return {
-        attribute.replace("_", "-"): _with_type(
-            declared, annotations[attribute], vars(base)["_owner"]
-        )
-        for base in reversed(options.__mro__)
-        for attribute, declared in vars(base).items()
-        if isinstance(declared, Option)
-    }
 
 
 def _with_type(declared: Option, annotation: Any, owner: str) -> Option:
