@@ -27,9 +27,9 @@ from splitbrain.env.random import Stream
 from splitbrain.errors import HarnessError, Undecodable
 from splitbrain.history.history import freeze
 from splitbrain.history.op import Op
+from splitbrain.workloads.clients import SessionClient
 from splitbrain.workloads.keys import CONVERGE, READ_SHARE, DrawOp
 from splitbrain.workloads.rpc import OpenRpc, Rpc
-from splitbrain.workloads.session_client import SessionClient
 
 OPTIONS = {
     "read-share": READ_SHARE.by_default(0.5),

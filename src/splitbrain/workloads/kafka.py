@@ -18,10 +18,10 @@ from splitbrain.contracts.workload import Workload
 from splitbrain.env.random import Stream
 from splitbrain.errors import Definite, HarnessError, Undecodable, Undetermined
 from splitbrain.history.op import Op
+from splitbrain.workloads.clients import SessionClient
 from splitbrain.workloads.final_reads import FinalReadsByAll
 from splitbrain.workloads.keys import READ_SHARE, sliding, window
 from splitbrain.workloads.rpc import Rpc
-from splitbrain.workloads.session_client import SessionClient
 
 OPTIONS = {**window(4), "read-share": READ_SHARE.by_default(0.5)}
 

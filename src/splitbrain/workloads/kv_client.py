@@ -7,7 +7,7 @@ from typing import Any
 from splitbrain.contracts.workload import Kv, OpenKv
 from splitbrain.errors import HarnessError
 from splitbrain.history.op import Op
-from splitbrain.workloads.session_client import SessionClient
+from splitbrain.workloads.clients import SessionClient
 
 
 class KvClient(SessionClient):

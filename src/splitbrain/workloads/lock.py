@@ -30,7 +30,7 @@ from splitbrain.history.history import History
 from splitbrain.history.op import Op
 from splitbrain.workloads import txn_client
 from splitbrain.workloads.adaptive_generator import AdaptiveGenerator
-from splitbrain.workloads.session_client import SessionClient
+from splitbrain.workloads.clients import SessionClient
 from splitbrain.workloads.txn_client import (
     promises,
     read,

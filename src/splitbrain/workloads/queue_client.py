@@ -12,7 +12,7 @@ from splitbrain.checkers.queue import TAKEN
 from splitbrain.contracts.workload import Queues, Taken
 from splitbrain.errors import HarnessError
 from splitbrain.history.op import Op
-from splitbrain.workloads.session_client import SessionClient
+from splitbrain.workloads.clients import SessionClient
 
 _PREPARED_MAX = 16
 
