@@ -13,7 +13,7 @@ ENTRY_POINTS = (["-m", "splitbrain"], ["-c", "from splitbrain.__main__ import ma
 
 PLUGIN = """
 import msgspec
-from splitbrain.workloads.kv_client import KvClient
+from splitbrain.workloads.clients import KvClient
 from splitbrain.workloads.register import register
 
 class Rotten(KvClient):

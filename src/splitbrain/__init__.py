@@ -20,7 +20,7 @@ _HOMES = {
     "EndpointSystem": "splitbrain.systems.endpoint_system",
     "Fault": "splitbrain.contracts.fault",
     "History": "splitbrain.history.history",
-    "KvClient": "splitbrain.workloads.kv_client",
+    "KvClient": "splitbrain.workloads.clients",
     "Limit": "splitbrain.contracts.fault",
     "LinearizableChecker": "splitbrain.checkers.linearizable.checker",
     "Op": "splitbrain.history.op",

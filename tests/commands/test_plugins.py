@@ -23,7 +23,7 @@ from splitbrain.contracts.fault import Proof
 from splitbrain.contracts.generator import PENDING, Emit
 from splitbrain.history.op import Op
 from splitbrain.nemesis.base import Draft
-from splitbrain.workloads.kv_client import KvClient
+from splitbrain.workloads.clients import KvClient
 from splitbrain.workloads.register import register
 
 

@@ -10,7 +10,7 @@ import pytest
 from splitbrain.errors import Definite, HarnessError, mistake_in
 from splitbrain.harness.plugin_errors import is_permanent
 from splitbrain.history.op import Op
-from splitbrain.workloads.kv_client import KvClient
+from splitbrain.workloads.clients import KvClient
 
 HERE = r"test_plugin_errors\.py:\d+: "
 

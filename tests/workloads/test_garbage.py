@@ -18,7 +18,7 @@ from splitbrain.history.op import Op
 from splitbrain.runner.catalog import builtin
 from splitbrain.runner.judge import judge_history
 from splitbrain.systems.minitikv.sessions import KvSession
-from splitbrain.workloads.kv_client import KvClient
+from splitbrain.workloads.clients import KvClient
 from splitbrain.workloads.set import SetClient
 from splitbrain.workloads.txn_client import TxnClient, run_micros
 from splitbrain.workloads.unique_ids import IdsClient

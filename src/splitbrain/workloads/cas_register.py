@@ -14,8 +14,8 @@ from splitbrain.contracts.option import MOST, Option, values_of
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.workload import Workload
 from splitbrain.env.random import Stream
+from splitbrain.workloads.clients import KvClient
 from splitbrain.workloads.keys import FinalReads, sliding, window
-from splitbrain.workloads.kv_client import KvClient
 
 OPTIONS = {
     **window(6),

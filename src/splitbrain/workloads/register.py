@@ -31,6 +31,7 @@ from splitbrain.contracts.option import Option, values_of
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.workload import Workload
 from splitbrain.env.random import Stream
+from splitbrain.workloads.clients import KvClient
 from splitbrain.workloads.durability import single_key, with_durability
 from splitbrain.workloads.final_reads import FinalReadsByAll
 from splitbrain.workloads.keys import (
@@ -41,7 +42,6 @@ from splitbrain.workloads.keys import (
     sliding,
     window,
 )
-from splitbrain.workloads.kv_client import KvClient
 
 OPTIONS = {
     **window(6),
