@@ -18,9 +18,9 @@ from splitbrain.env.random import Stream
 from splitbrain.errors import Definite
 from splitbrain.history.op import Op
 from splitbrain.workloads import txn_client
+from splitbrain.workloads.clients import of_kind
 from splitbrain.workloads.durability import with_durability
 from splitbrain.workloads.keys import READ_SHARE
-from splitbrain.workloads.stored_values import of_kind
 from splitbrain.workloads.txn_client import (
     allows_lost_updates,
     needs_durability_check,

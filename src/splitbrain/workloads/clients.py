@@ -9,7 +9,7 @@ from typing import Any, Self
 import msgspec
 
 from splitbrain.contracts.workload import Kv, OpenKv
-from splitbrain.errors import HarnessError
+from splitbrain.errors import HarnessError, Undecodable
 from splitbrain.history.op import Op
 
 
@@ -73,3 +73,18 @@ class KvClient(SessionClient):
         else:
             raise HarnessError(f"a register has no operation {op.f!r}")
         return op.value
+
+
+def of_kind(value: Any, kind: type, key: str) -> Any:
+    """The value, if it is of its kind or absent.
+
+    >>> of_kind([1], list, "x"), of_kind(None, int, "x")
+    ([1], None)
+
+    Raises:
+        Undecodable: no client can have written it.
+    """
+    kinds = (list, tuple) if kind is list else (kind,)  # some sessions return tuples for lists
+    if value is not None and not isinstance(value, kinds):
+        raise Undecodable(value, key=key)
+    return value

@@ -16,7 +16,7 @@ from typing import Any, Final
 
 from splitbrain.contracts.workload import Kv
 from splitbrain.errors import UNTOLD, Definite
-from splitbrain.workloads.stored_values import of_kind
+from splitbrain.workloads.clients import of_kind
 
 CONTENDED: Final = "contended"
 """The code if other clients were faster in every attempt; that is an answer, and no refusal."""

@@ -39,9 +39,8 @@ from splitbrain.env.tasks import end_tasks, start_task
 from splitbrain.errors import Definite, HarnessError, Undecodable
 from splitbrain.history.op import Op
 from splitbrain.workloads import txn_client
-from splitbrain.workloads.clients import SessionClient
+from splitbrain.workloads.clients import SessionClient, of_kind
 from splitbrain.workloads.keys import READ_SHARE
-from splitbrain.workloads.stored_values import of_kind
 from splitbrain.workloads.txn_client import options_of, read, refuse_lost_updates, settings
 from splitbrain.workloads.txn_keys import FINAL, final_by_key, sliding_txns, txn_window
 

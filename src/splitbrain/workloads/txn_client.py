@@ -49,8 +49,7 @@ from splitbrain.errors import (
 )
 from splitbrain.harness.plugin_errors import mistake_ext
 from splitbrain.history.op import Op
-from splitbrain.workloads.clients import SessionClient, close_session
-from splitbrain.workloads.stored_values import of_kind
+from splitbrain.workloads.clients import SessionClient, close_session, of_kind
 from splitbrain.workloads.txn_keys import FINAL
 
 OPTIONS = {
