@@ -19,7 +19,7 @@ from splitbrain.harness.generator import clients, limit, perfect_info, simulate
 from splitbrain.history.history import History
 from splitbrain.history.op import Op
 from splitbrain.runner.catalog import builtin
-from splitbrain.workloads.compare_and_swap import change
+from splitbrain.workloads.clients import change
 from splitbrain.workloads.final_reads import FinalReadsByAll
 from splitbrain.workloads.keys import FinalReads
 

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import copy
 from collections.abc import Awaitable, Callable
-from typing import Any, Self
+from typing import Any, Final, Self
 
 import msgspec
 
 from splitbrain.contracts.workload import Kv, OpenKv
-from splitbrain.errors import HarnessError, Undecodable
+from splitbrain.errors import UNTOLD, Definite, HarnessError, Undecodable
 from splitbrain.history.op import Op
 
 
@@ -88,3 +88,39 @@ def of_kind(value: Any, kind: type, key: str) -> Any:
     if value is not None and not isinstance(value, kinds):
         raise Undecodable(value, key=key)
     return value
+
+
+CONTENDED: Final = "contended"
+"""The code if other clients were faster in every attempt; that is an answer, and no refusal."""
+
+
+async def change(
+    session: Kv, key: str, alter: Callable[[Any], Any], *, kind: type = object, tries: int
+) -> Any:
+    """Replace the value of ``key`` (None if absent) by the result of ``alter``; return the new value.
+
+    Args:
+        session: with the system.
+        key: whose value to change.
+        alter: computes the new value, and must not modify the old one, which the system compares.
+        kind: of the key's values.
+        tries: compare-and-swaps, at least 1.
+
+    Raises:
+        Definite: ``contended`` if each attempt met another value; or the session refused.
+        Undecodable: the key holds a value of another kind.
+        Exception: the outcome is unknown; the change may have happened.
+    """
+    current = await session.get(key)
+    for _ in range(tries):
+        new_value = alter(of_kind(current, kind, key))
+        try:
+            await session.cas(key, current, new_value)
+        except Definite as refusal:
+            if refusal.code != "cas-mismatch":
+                raise
+            is_untold = refusal.observed is UNTOLD
+            current = await session.get(key) if is_untold else refusal.observed
+        else:
+            return new_value
+    raise Definite(CONTENDED, f"another value each of {tries} times")

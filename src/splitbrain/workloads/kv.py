@@ -24,8 +24,7 @@ from splitbrain.env.random import Stream
 from splitbrain.errors import RequestError
 from splitbrain.history.op import Op
 from splitbrain.workloads.adaptive_generator import AdaptiveGenerator
-from splitbrain.workloads.clients import KvClient
-from splitbrain.workloads.compare_and_swap import CONTENDED, change
+from splitbrain.workloads.clients import CONTENDED, KvClient, change
 from splitbrain.workloads.keys import (
     READ_SHARE,
     TRIES,

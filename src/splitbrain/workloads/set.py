@@ -18,8 +18,7 @@ from splitbrain.contracts.workload import Kv, OpenKv, Workload
 from splitbrain.env.random import Stream
 from splitbrain.errors import HarnessError
 from splitbrain.history.op import Op
-from splitbrain.workloads.clients import SessionClient, of_kind
-from splitbrain.workloads.compare_and_swap import CONTENDED, change
+from splitbrain.workloads.clients import CONTENDED, SessionClient, change, of_kind
 from splitbrain.workloads.durability import with_catch_up
 from splitbrain.workloads.final_reads import FinalReadsByAll
 from splitbrain.workloads.keys import READ_SHARE, TRIES, sliding, window

@@ -22,8 +22,7 @@ from splitbrain.contracts.workload import Kv, OpenKv, Workload
 from splitbrain.errors import HarnessError
 from splitbrain.harness.generator import repeat
 from splitbrain.history.op import Op
-from splitbrain.workloads.clients import SessionClient
-from splitbrain.workloads.compare_and_swap import CONTENDED, change
+from splitbrain.workloads.clients import CONTENDED, SessionClient, change
 from splitbrain.workloads.keys import KEYS, TRIES
 
 OPTIONS = {"keys": KEYS.by_default(8), "tries": TRIES.by_default(20)}
