@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import copy
-from collections.abc import Awaitable, Callable
-from typing import Any, Final, Self
+from collections.abc import Awaitable, Callable, Mapping
+from typing import Any, Final, Protocol, Self
 
 import msgspec
 
@@ -124,3 +124,17 @@ async def change(
         else:
             return new_value
     raise Definite(CONTENDED, f"another value each of {tries} times")
+
+
+class Rpc(Protocol):
+    """One session of one client with one node."""
+
+    async def call(self, kind: str, *reply_fields: str, **fields: Any) -> Mapping[str, Any]:
+        """The reply, which has the ``reply_fields``; ``Definite`` if the request was not done."""
+
+    async def close(self) -> None:
+        """End the session."""
+
+
+OpenRpc = Callable[[str], Awaitable[Rpc]]
+"""Opens a session with the named node."""

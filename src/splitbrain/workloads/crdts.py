@@ -27,9 +27,8 @@ from splitbrain.env.random import Stream
 from splitbrain.errors import HarnessError, Undecodable
 from splitbrain.history.history import freeze
 from splitbrain.history.op import Op
-from splitbrain.workloads.clients import SessionClient
+from splitbrain.workloads.clients import OpenRpc, Rpc, SessionClient
 from splitbrain.workloads.keys import CONVERGE, READ_SHARE, DrawOp
-from splitbrain.workloads.rpc import OpenRpc, Rpc
 
 OPTIONS = {
     "read-share": READ_SHARE.by_default(0.5),

@@ -11,8 +11,7 @@ from splitbrain.contracts.workload import Workload
 from splitbrain.errors import HarnessError
 from splitbrain.harness.generator import lift
 from splitbrain.history.op import Op
-from splitbrain.workloads.clients import SessionClient
-from splitbrain.workloads.rpc import Rpc
+from splitbrain.workloads.clients import Rpc, SessionClient
 
 
 class EchoClient(SessionClient):
