@@ -15,8 +15,7 @@ from splitbrain.contracts.workload import Taken
 from splitbrain.env.random import Random
 from splitbrain.errors import Definite, Undetermined
 from splitbrain.history.op import Op
-from splitbrain.workloads.queue import queue
-from splitbrain.workloads.queue_client import QueueClient
+from splitbrain.workloads.queue import QueueClient, queue
 from tests.transactions.memory import pause
 from tests.transactions.stage import run_workload
 

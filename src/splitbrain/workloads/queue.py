@@ -7,24 +7,27 @@ element between them.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import contextlib
+from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from typing import Any
+
+import msgspec
 
 from splitbrain.checkers.linearizable.checker import LinearizableChecker
 from splitbrain.checkers.linearizable.model import Action
 from splitbrain.checkers.linearizable.objects.queues import FifoQueue
-from splitbrain.checkers.queue import QueueChecker, checker_of_promise
+from splitbrain.checkers.queue import TAKEN, QueueChecker, checker_of_promise
 from splitbrain.checkers.verdict import Checker
 from splitbrain.contracts.option import values_of
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.workload import Txn, Workload
+from splitbrain.contracts.workload import Queues, Taken, Txn, Workload
 from splitbrain.env.random import Stream
-from splitbrain.errors import Definite
+from splitbrain.errors import Definite, HarnessError
 from splitbrain.history.history import History
 from splitbrain.history.op import Op
 from splitbrain.workloads import txn_client
-from splitbrain.workloads.queue_client import QueueClient
+from splitbrain.workloads.clients import SessionClient
 from splitbrain.workloads.txn_client import (
     promises,
     read,
@@ -34,6 +37,57 @@ from splitbrain.workloads.txn_client import (
     transactional,
 )
 from splitbrain.workloads.txn_keys import final_by_key, sliding_txns, txn_window
+
+_PREPARED_MAX = 16
+
+
+class QueueClient(SessionClient):
+    """Each operation is one call of a session.
+
+    Args:
+        queues: how many queues are in use when the test begins.
+    """
+
+    def __init__(
+        self,
+        opener: Callable[[str], Awaitable[Any]],
+        session: Any = None,
+        *,
+        queues: int = 0,
+    ) -> None:
+        super().__init__(opener, session)
+        self._queues = queues
+
+    async def setup(self) -> None:
+        """Declare the first queues, as they would exist in production.
+
+        Servers may not sync the metadata of a new queue at once, so a loss of power may remove it.
+        """
+        for number in range(min(self._queues, _PREPARED_MAX)):
+            with contextlib.suppress(
+                Exception
+            ):  # the first operation of the test will report it
+                await self._session.dequeue(f"queue-{number}")
+
+    async def invoke(self, op: Op) -> Op:
+        """Do the operation; ``ext`` has elements that were delivered and not acknowledged."""
+        try:
+            return await super().invoke(op)
+        except Taken as error:
+            ext = {TAKEN: list(error.elements)}
+            return msgspec.structs.replace(op, type="info", error=str(error), ext=ext)
+
+    async def _do(self, session: Queues, op: Op) -> Any:
+        queue = f"queue-{op.key}"
+        if op.f == "enqueue":
+            await session.enqueue(queue, op.value)
+            return op.value
+        if op.f == "dequeue":
+            return await session.dequeue(queue)
+        if op.f == "drain":
+            return await session.drain(queue)
+        raise HarnessError(f"a queue has no operation {op.f!r}")
+
 
 OPTIONS = {**txn_client.OPTIONS, **txn_window(4, life=100)}
 _SYSTEM_QUEUES = txn_window(4, life=1000)
