@@ -20,8 +20,7 @@ from splitbrain.history.history import History
 from splitbrain.history.op import Op
 from splitbrain.runner.catalog import builtin
 from splitbrain.workloads.clients import change
-from splitbrain.workloads.final_reads import FinalReadsByAll
-from splitbrain.workloads.keys import FinalReads
+from splitbrain.workloads.keys import FinalReads, FinalReadsByAll
 
 NAMES = ("register", "cas-register", "set", "unique-ids", "kv")
 

@@ -19,8 +19,7 @@ from splitbrain.env.random import Stream
 from splitbrain.errors import Definite, HarnessError, Undecodable, Undetermined
 from splitbrain.history.op import Op
 from splitbrain.workloads.clients import Rpc, SessionClient
-from splitbrain.workloads.final_reads import FinalReadsByAll
-from splitbrain.workloads.keys import READ_SHARE, sliding, window
+from splitbrain.workloads.keys import READ_SHARE, FinalReadsByAll, sliding, window
 
 OPTIONS = {**window(4), "read-share": READ_SHARE.by_default(0.5)}
 

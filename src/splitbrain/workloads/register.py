@@ -33,12 +33,12 @@ from splitbrain.contracts.workload import Workload
 from splitbrain.env.random import Stream
 from splitbrain.workloads.clients import KvClient
 from splitbrain.workloads.durability import single_key, with_durability
-from splitbrain.workloads.final_reads import FinalReadsByAll
 from splitbrain.workloads.keys import (
     CONVERGE,
     READ_SHARE,
     STALENESS_BOUND,
     FinalReads,
+    FinalReadsByAll,
     sliding,
     window,
 )

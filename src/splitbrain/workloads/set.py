@@ -20,8 +20,7 @@ from splitbrain.errors import HarnessError
 from splitbrain.history.op import Op
 from splitbrain.workloads.clients import CONTENDED, SessionClient, change, of_kind
 from splitbrain.workloads.durability import with_catch_up
-from splitbrain.workloads.final_reads import FinalReadsByAll
-from splitbrain.workloads.keys import READ_SHARE, TRIES, sliding, window
+from splitbrain.workloads.keys import READ_SHARE, TRIES, FinalReadsByAll, sliding, window
 
 LINEARIZABLE = Option(
     words="set: false allows reads to miss recent elements",
