@@ -250,7 +250,7 @@ def test_a_run_directory_that_cannot_be_made(single_case) -> None:
     ("options", "words"),
     [
         ({"cut-mode": "melt"}, "hold, reset"),
-        ({"proxies": "perhaps"}, "true or false"),
+        ({"proxies": "perhaps"}, "one of true, false"),
         ({"proxies": False, "clients": "cut"}, "exclude"),
     ],
 )

@@ -12,7 +12,7 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.env.random import Random
 from splitbrain.errors import RequestError, Unsupported
 from splitbrain.runner.catalog import builtin, resolve
-from splitbrain.substrates.sim.knobs import KNOBS, Knobs
+from splitbrain.substrates.sim.knobs import KnobOptions, Knobs
 
 
 def test_most_seeds_are_plain_and_all_values_occur() -> None:
@@ -46,7 +46,7 @@ def test_an_option_sets_one_and_leaves_the_other_draws() -> None:
     ],
 )
 def test_a_malformed_one_is_refused_with_its_name(name: str, value: object) -> None:
-    assert name in KNOBS
+    assert name in KnobOptions.declarations()
     with pytest.raises(RequestError, match=name):
         Knobs.draw(Random(1), {name: value})
 

@@ -41,7 +41,7 @@ from splitbrain.substrates.docker.engine import Engine, LogCopy
 from splitbrain.substrates.docker.image.engine import engine_errors
 from splitbrain.substrates.docker.names import returncode
 from splitbrain.substrates.docker.node import ContainerHost, ContainerInstance, ContainerTestbed
-from splitbrain.substrates.docker.options import Options
+from splitbrain.substrates.docker.options import DockerOptions
 from splitbrain.substrates.docker.testbed import DockerTestbed
 from splitbrain.substrates.journal import Act
 from splitbrain.substrates.real.node import Paths
@@ -92,7 +92,7 @@ class Target(msgspec.Struct, frozen=True, kw_only=True):
     restart_policy: str = ""
 
 
-def find_targets(client: DockerClient, options: Options) -> tuple[Target, ...]:
+def find_targets(client: DockerClient, options: DockerOptions) -> tuple[Target, ...]:
     """The containers that the options name: those of a project by service, others in the given order.
 
     Raises:
@@ -112,7 +112,7 @@ def find_targets(client: DockerClient, options: Options) -> tuple[Target, ...]:
         }
         names = {name for details in details_by_node.values() for name in _networks(details)}
         networks = {name: client.api.inspect_network(name) for name in sorted(names)}
-    return make_targets(details_by_node, networks, options.port)
+    return make_targets(details_by_node, networks, options.port or 0)
 
 
 def _project_containers(containers: Sequence[Details], project: str) -> dict[str, Details]:

@@ -23,7 +23,7 @@ from splitbrain.substrates.agent.firewall import State, chains_of, restore_text
 from splitbrain.substrates.docker.agents import agent_argv, agents_on_host
 from splitbrain.substrates.docker.image import connect, default_tag
 from splitbrain.substrates.docker.names import labels, object_name
-from splitbrain.substrates.docker.options import Options
+from splitbrain.substrates.docker.options import DockerOptions
 from splitbrain.substrates.packets.addresses import (
     PORT,
     address_of,
@@ -189,7 +189,7 @@ class DryTestbed:
     def __init__(
         self,
         spec: TestSpec,
-        options: Options,
+        options: DockerOptions,
         say: Say,
         ports: Sequence[str],
         image: str,
@@ -343,7 +343,7 @@ def _create(node: DryNode, program: Program, testbed: DryTestbed) -> str:
         ),
         *("--network", object_name(LABEL), "--ip", node.address.partition(":")[0]),
         *(word for source, to in binds.items() for word in ("--volume", f"{source}:{to}")),
-        *(("--memory", str(options.memory)) if options.memory else ()),
+        *(("--memory", str(options.memory_limit)) if options.memory_limit else ()),
         *(("--cpus", f"{options.cpus:g}") if options.cpus else ()),
         *(("--publish", f"127.0.0.1:PORT:{PORT}") if options.publish else ()),
         *(
@@ -378,7 +378,7 @@ def rehearsal(
         RequestError: an option is malformed, or a container is not there.
         HostError: no engine answers, where it is asked which containers there are.
     """
-    options = Options.from_spec(spec)
+    options = DockerOptions.from_spec(spec)
     image = options.image or default_tag(needs.values())
     testbed = DryTestbed(spec, options, say, ports, image, has_queue=has_queue)
     if not testbed.options.attached:

@@ -16,7 +16,7 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.testbed import RunInfo, Testbed
 from splitbrain.errors import SplitbrainError
 from splitbrain.substrates.docker.image import connect
-from splitbrain.substrates.docker.options import Options
+from splitbrain.substrates.docker.options import DockerOptions
 from splitbrain.substrates.packets.testbed import LINK_FAULTS, missing_link_faults
 from splitbrain.substrates.real.testbed import RealSubstrate, RealTestbed
 
@@ -81,7 +81,7 @@ class DockerSubstrate(RealSubstrate):
         Raises:
             RequestError: an option of the substrate is malformed.
         """
-        if not Options.from_spec(spec).attached:
+        if not DockerOptions.from_spec(spec).attached:
             return {}
         return {
             fault: why
@@ -113,7 +113,7 @@ class DockerSubstrate(RealSubstrate):
         return rehearsal(spec, say, ports, needs, has_queue=has_queue)
 
     async def _testbed(self, run: RunInfo) -> RealTestbed[Any]:
-        options = Options.from_spec(run.spec)
+        options = DockerOptions.from_spec(run.spec)
         client = await asyncio.to_thread(connect)
         # These modules need the package docker; ``connect`` has raised an error if it is missing.
         from splitbrain.substrates.docker.borrowed import BorrowedTestbed
@@ -135,7 +135,7 @@ def node_names(spec: TestSpec) -> tuple[str, ...]:
         RequestError: the options do not go together, or name no container.
         HostError: no engine answers, or these containers cannot be nodes.
     """
-    options = Options.from_spec(spec)
+    options = DockerOptions.from_spec(spec)
     with contextlib.closing(connect()) as client:
         # This module needs the package docker; ``connect`` has raised an error if it is missing.
         from splitbrain.substrates.docker.borrowed import find_targets

@@ -24,7 +24,7 @@ from splitbrain.substrates.docker.node import (
     ContainerSettings,
     CreatedContainer,
 )
-from splitbrain.substrates.docker.options import Options
+from splitbrain.substrates.docker.options import DockerOptions
 from splitbrain.substrates.packets.addresses import (
     PORT,
     address_of,
@@ -64,7 +64,7 @@ class _StepLog:
             _LOG.warning("%s", step.words)
 
 
-def find_image(client: DockerClient, options: Options, needs: Mapping[str, str]) -> str:
+def find_image(client: DockerClient, options: DockerOptions, needs: Mapping[str, str]) -> str:
     """The image that a run needs, built if it is missing; empty if the run needs none.
 
     Raises:
@@ -86,7 +86,7 @@ class DockerTestbed(PacketTestbed[C]):
     """
 
     def __init__(
-        self, run: RunInfo, options: Options, client: DockerClient, image: str
+        self, run: RunInfo, options: DockerOptions, client: DockerClient, image: str
     ) -> None:
         super().__init__(run, keep_data=options.keep_data)
         self.engine = Engine(client)
@@ -127,7 +127,7 @@ class CreatedTestbed(DockerTestbed[CreatedContainer]):
     """A network, and for each node a container with an agent in its network namespace."""
 
     def __init__(
-        self, run: RunInfo, options: Options, client: DockerClient, image: str
+        self, run: RunInfo, options: DockerOptions, client: DockerClient, image: str
     ) -> None:
         super().__init__(run, options, client, image)
         self._ports: dict[
@@ -196,7 +196,7 @@ class CreatedTestbed(DockerTestbed[CreatedContainer]):
         settings = ContainerSettings(
             image=self._options.image or self._image,
             network=object_name(self.run.label),
-            memory=self._options.memory,
+            memory=self._options.memory_limit,
             cpus=self._options.cpus,
             files=str(files),
             data=self.files.data(name),

@@ -7,11 +7,10 @@ import contextlib
 import os
 import sys
 from collections.abc import Mapping
-
-import msgspec
+from typing import Literal
 
 from splitbrain.contracts.fault import Fault
-from splitbrain.contracts.option import Option
+from splitbrain.contracts.option import option
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.testbed import Links, RunInfo
 from splitbrain.contracts.topology import site_of
@@ -31,85 +30,50 @@ from splitbrain.substrates.real.links import CLIENT, Link
 from splitbrain.substrates.real.node import LIMITS_NEED
 from splitbrain.substrates.real.testbed import (
     HOST,
-    KEEP_DATA,
+    RealOptions,
     RealSubstrate,
     RealTestbed,
     ReservedPort,
-    bool_option,
     gather_all,
 )
 
 _PROXY_FAULTS = (Fault.PARTITION, Fault.ONE_WAY, Fault.DELAY, Fault.RATE, Fault.CLIENT_LINKS)
 
-OPTIONS = {
-    "keep-data": KEEP_DATA,
-    "proxies": Option(
-        words="local: false: nodes connect directly, without proxies; no link faults then"
-    ),
-    "clients": Option(
-        words="local: cut: clients use proxies, too, so that their links can have faults"
-    ),
-    "cut-mode": Option(
-        words="local: hold, reset or mixed: what a partition does to connections"
-    ),
-    "port-base": Option(
-        words="local: the first node's port; the others follow (default: any free ports)",
+
+class LocalOptions(RealOptions, owner="local"):
+    proxies: bool = option(
+        True, "Connect the nodes through proxies.  Link faults are not possible without them."
+    )
+    clients: Literal["cut"] | None = option(
+        None, "Connect the clients through proxies too, so that their links can have faults."
+    )
+    cut_mode: str = option(
+        "mixed",
+        "Whether a partition holds the bytes of a connection, resets it, or chooses at random.",
+        one_of=CUT_MODES,
+    )
+    port_base: int | None = option(
+        None,
+        "Port of the first node; the other nodes get the following ports.  By default any free "
+        "ports are used.",
         between=(1024, 65535),
-        whole=True,
-    ),
-}
+    )
 
-
-class Options(msgspec.Struct, frozen=True, kw_only=True):
-    """The substrate's options, taken from ``TestSpec.options``.
-
-    Attributes:
-        proxies: ``proxies=false``: nodes connect directly, and links cannot have faults.
-        clients: ``clients=cut``: our clients use proxies, too, so that their links can have faults.
-        keep_data: ``keep-data=true``: leave the nodes' data in the run directory.
-        cut_mode: ``cut-mode=mixed|hold|reset``: how a cut is done.
-        port_base: ``port-base=N``: the nodes have the ports N, N + 1 ...; 0: any free ports.
-    """
-
-    proxies: bool = True
-    clients: bool = False
-    keep_data: bool = False
-    cut_mode: str = "mixed"
-    port_base: int = 0
-
-    @classmethod
-    def from_spec(cls, spec: TestSpec) -> Options:
-        """Read and check the options of a test."""
-        options = cls(
-            proxies=bool_option(spec, "proxies", default=True),
-            clients=str(spec.options.get("clients", "")) == "cut",
-            keep_data=bool_option(spec, "keep-data", default=False),
-            cut_mode=str(spec.options.get("cut-mode", "mixed")),
-            port_base=int(spec.options.get("port-base", 0)),
-        )
-        if spec.options.get("clients", "cut") != "cut":
-            raise RequestError(
-                f"option clients={spec.options['clients']!r}: the only value is cut"
-            )
-        if options.clients and not options.proxies:
+    def validate(self, spec: TestSpec) -> None:
+        if self.clients and not self.proxies:
             raise RequestError(
                 "options clients=cut and proxies=false exclude each other: drop one"
             )
-        if spec.topology and not options.proxies:
+        if spec.topology and not self.proxies:
             raise RequestError(
                 f"--topology {spec.topology} needs proxies for its distances: drop it, or option "
                 "proxies=false"
             )
-        if options.port_base and not 1024 <= options.port_base <= 65536 - len(spec.nodes):
+        if self.port_base and not 1024 <= self.port_base <= 65536 - len(spec.nodes):
             raise RequestError(
-                f"option port-base={options.port_base}: choose one from 1024 to "
+                f"option port-base={self.port_base}: choose one from 1024 to "
                 f"{65536 - len(spec.nodes)}, so that each of {len(spec.nodes)} nodes has a port"
             )
-        if options.cut_mode not in CUT_MODES:
-            raise RequestError(
-                f"option cut-mode={options.cut_mode!r}: choose one of {', '.join(CUT_MODES)}"
-            )
-        return options
 
 
 class LocalTestbed(RealTestbed[LocalHost]):
@@ -117,7 +81,7 @@ class LocalTestbed(RealTestbed[LocalHost]):
 
     net: LocalNet
 
-    def __init__(self, run: RunInfo, options: Options) -> None:
+    def __init__(self, run: RunInfo, options: LocalOptions) -> None:
         super().__init__(run, keep_data=options.keep_data)
         self._options = options
         self._ports: dict[str, dict[str, ReservedPort]] = {}
@@ -128,7 +92,7 @@ class LocalTestbed(RealTestbed[LocalHost]):
         """Reserve ports for all nodes, and start the proxies."""
         options, run = self._options, self.run
         for number, name in enumerate(run.spec.nodes):
-            own_port = ReservedPort(options.port_base and options.port_base + number)
+            own_port = ReservedPort(options.port_base + number if options.port_base else 0)
             self._ports[name] = {"": own_port, **{port: ReservedPort() for port in run.ports}}
             self.add(LocalHost(name, self._ports[name], self.files, run))
         self.start_event_reader()
@@ -235,7 +199,7 @@ class LocalSubstrate(RealSubstrate):
         Raises:
             RequestError: an option of the substrate is malformed.
         """
-        options = Options.from_spec(spec)
+        options = LocalOptions.from_spec(spec)
         if options.clients:
             return {}
         if options.proxies:
@@ -245,4 +209,4 @@ class LocalSubstrate(RealSubstrate):
     async def _testbed(self, run: RunInfo) -> LocalTestbed:
         if sys.platform != "linux" or not hasattr(os, "pidfd_open"):
             raise HostError("local needs Linux 5.3 or newer; use --on sim, or --on docker")
-        return LocalTestbed(run, Options.from_spec(run.spec))
+        return LocalTestbed(run, LocalOptions.from_spec(run.spec))

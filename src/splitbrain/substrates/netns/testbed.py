@@ -44,10 +44,10 @@ from splitbrain.substrates.packets.testbed import (
 )
 from splitbrain.substrates.real.node import LIMITS_NEED
 from splitbrain.substrates.real.process import ProcessHost
-from splitbrain.substrates.real.testbed import KEEP_DATA, RealSubstrate, bool_option, gather_all
+from splitbrain.substrates.real.testbed import RealOptions, RealSubstrate, gather_all
 from splitbrain.substrates.tools.programs import find_program
 
-OPTIONS = {"keep-data": KEEP_DATA}
+OPTIONS = RealOptions.declarations()
 
 _REQUIRED_PROGRAMS: Mapping[str, str] = {
     "ip": "iproute2",
@@ -189,4 +189,4 @@ class NetnsSubstrate(RealSubstrate):
         return {}
 
     async def _testbed(self, run: RunInfo) -> NetnsTestbed:
-        return NetnsTestbed(run, keep_data=bool_option(run.spec, "keep-data", default=False))
+        return NetnsTestbed(run, keep_data=RealOptions.from_spec(run.spec).keep_data)

@@ -13,11 +13,13 @@ from collections.abc import Mapping, Sequence
 from typing import TypeVar
 
 from splitbrain.contracts.fault import Fault
+from splitbrain.contracts.option import option
 from splitbrain.contracts.testbed import RunInfo
+from splitbrain.substrates.packets.addresses import PORT
 from splitbrain.substrates.packets.client import AGENT_ARGV, Agent, missing_faults
 from splitbrain.substrates.packets.net import PacketNet
 from splitbrain.substrates.real.node import Host
-from splitbrain.substrates.real.testbed import RealTestbed
+from splitbrain.substrates.real.testbed import RealOptions, RealTestbed
 
 NEW_NETWORK = ("unshare", "--net")
 """The prefix of a command that runs in a new network namespace."""
@@ -51,6 +53,15 @@ def missing_link_faults() -> Mapping[Fault, str]:
     except (OSError, ValueError, IndexError, KeyError, subprocess.TimeoutExpired) as error:
         reason = f"a network namespace cannot be created and tested here ({error})"
         return dict.fromkeys(LINK_FAULTS, reason)
+
+
+class PortOptions(RealOptions, owner="docker, ssh"):
+    port: int | None = option(
+        None,
+        f"Port on which the nodes listen.  The default is {PORT} on SSH hosts, and the exposed "
+        "port for existing containers.",
+        between=(0, 65_535),
+    )
 
 
 class PacketHost(Host):

@@ -26,19 +26,18 @@ from typing import Any, Generic, Self, TypeVar, cast
 import msgspec
 
 from splitbrain.contracts.fault import Fault
-from splitbrain.contracts.option import Option
+from splitbrain.contracts.option import Options, option
 from splitbrain.contracts.seen import NodeCrash
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.testbed import Links, Net, RunInfo
 from splitbrain.env import Caller
 from splitbrain.env.nesting import decode_json
-from splitbrain.errors import HostError, RequestError, UnknownName
+from splitbrain.errors import HostError, UnknownName
 from splitbrain.substrates.real.node import Host, Paths, RealNode
 from splitbrain.substrates.tools.private import make_private, private_path, remove_private
 
 HOST = "127.0.0.1"
 
-KEEP_DATA = Option(words="local, netns, docker, ssh: keep the nodes' data after the run")
 
 _EVENT_POLL_S = 0.08
 _CONTROL_S = 2.0
@@ -47,6 +46,24 @@ _LINE_BYTES_MAX = 1 << 20
 
 T = TypeVar("T")
 H = TypeVar("H", bound=Host)
+
+
+class RealOptions(Options, owner="local, netns, docker, ssh"):
+    keep_data: bool = option(False, "Keep the nodes' data in the run directory after the run.")
+
+    @classmethod
+    def from_spec(cls, spec: TestSpec) -> Self:
+        """The options of a test.  Raises RequestError if they are invalid for that test."""
+        declarations = cls.declarations()
+        for name, value in spec.options.items():
+            if name in declarations:
+                declarations[name].check(name, value)
+        options = cls.of(spec)
+        options.validate(spec)
+        return options
+
+    def validate(self, spec: TestSpec) -> None:
+        """Reject values that the declarations allow, but that conflict or do not fit the test."""
 
 
 class ReservedPort:
@@ -491,12 +508,3 @@ class RealSubstrate(abc.ABC):
     @abc.abstractmethod
     async def _testbed(self, run: RunInfo) -> RealTestbed[Any]:
         """Make the testbed, without opening it."""
-
-
-def bool_option(spec: TestSpec, name: str, *, default: bool) -> bool:
-    """An option that is true or false; RequestError if it is neither."""
-    value = spec.options.get(name, default)
-    try:
-        return msgspec.convert(value, bool, strict=False)
-    except msgspec.ValidationError as error:
-        raise RequestError(f"option {name}={value!r}: choose true or false") from error

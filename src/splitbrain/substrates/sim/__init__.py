@@ -8,9 +8,8 @@ settings of a run.
 from __future__ import annotations
 
 from splitbrain.contracts import topology
-from splitbrain.substrates.sim.knobs import KNOBS
-from splitbrain.substrates.sim.knobs import OPTIONS as OWN_OPTIONS
+from splitbrain.substrates.sim.knobs import KnobOptions, SimOptions
 from splitbrain.substrates.sim.testbed import SimSubstrate
 
 SUBSTRATES = {"sim": SimSubstrate}
-OPTIONS = {**KNOBS, **OWN_OPTIONS, **topology.OPTIONS}
+OPTIONS = {**KnobOptions.declarations(), **SimOptions.declarations(), **topology.OPTIONS}

@@ -1,58 +1,75 @@
-"""Knobs of the simulator: timing settings that make rare interleavings more likely.
+"""The options of the simulator.
 
-The run's seed chooses each, unless an option sets it: usually the default, sometimes another value.
-
-    option          default   meaning
-    sim-delay-ms    0.5       least delay of a message
-    sim-jitter-ms   1         limit of a further random delay
-    sim-fsync-ms    0.5       least duration of a sync, and limit of a further random duration
-    sim-order       time      ``shuffled``: events are rounded to 1 ms, and simultaneous ones are
-                              shuffled (messages of one link keep their order)
+*Knobs* are timing settings that make rare interleavings more likely.  Unless an option sets a knob,
+the run's seed chooses it: usually the value in ``Knobs``, and sometimes another one.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Any
+from typing import Any, Literal
 
 import msgspec
 
 from splitbrain.contracts.choices import Choices
 from splitbrain.contracts.fault import Shape
-from splitbrain.contracts.option import Option
+from splitbrain.contracts.option import Options, option
 from splitbrain.contracts.spec import Scalar, TestSpec
 from splitbrain.env.random import Random
-from splitbrain.errors import RequestError
 
-KNOBS: Mapping[str, str] = {
-    "sim-delay-ms": "least delay of a message in simulation",
-    "sim-jitter-ms": "limit of its further random delay",
-    "sim-fsync-ms": "least duration of an fsync in simulation",
-    "sim-order": "order of simultaneous events: time or shuffled",
-}
-"""Each option with its description."""
+_MILLISECONDS = (0.0, 60_000.0)
 
-OPTIONS: Mapping[str, Option | str] = {
-    "sim-duplicates": Option(
-        words="each link between nodes repeats a share of its messages, its own, up to this",
-        default=0.0,
+
+class KnobOptions(Options, owner="sim"):
+    sim_delay_ms: float | None = option(
+        None,
+        "Minimum delay of a simulated message, in milliseconds.  By default the seed chooses it.",
+        between=_MILLISECONDS,
+    )
+    sim_jitter_ms: float | None = option(
+        None,
+        "Maximum random delay that is added to a simulated message, in milliseconds.  By default "
+        "the seed chooses it.",
+        between=_MILLISECONDS,
+    )
+    sim_fsync_ms: float | None = option(
+        None,
+        "Minimum duration of a simulated fsync, in milliseconds; up to as much is added at random.  "
+        "By default the seed chooses it.",
+        between=_MILLISECONDS,
+    )
+    sim_order: Literal["time", "shuffled"] | None = option(
+        None,
+        "Order of simulated events.  With shuffled, times are rounded to 1 ms and simultaneous "
+        "events are shuffled, except the messages of one link.  By default the seed chooses it.",
+    )
+
+
+class SimOptions(Options, owner="sim"):
+    """Permanent imperfections of links and clocks, which other substrates reject."""
+
+    sim_duplicates: float = option(
+        0.0,
+        "Each link between nodes duplicates a random share of its messages, up to this share.",
         between=(0.0, 1.0),
-    ),
-    "sim-reordering": Option(
-        words="likewise, lets later messages overtake a share of its messages",
-        default=0.0,
+    )
+    sim_reordering: float = option(
+        0.0,
+        "Each link between nodes reorders a random share of its messages, up to this share.",
         between=(0.0, 1.0),
-    ),
-    "sim-client-loss": Option(
-        words="each link between clients and a node loses a share of its messages, its own, up to "
-        "this, and delivers as many late",
-        default=0.0,
+    )
+    sim_client_loss: float = option(
+        0.0,
+        "Each link between clients and a node loses a random share of its messages, up to this "
+        "share, and delivers a similar share late.",
         between=(0.0, 0.5),
-    ),
-    "clocks-ahead": "sim: nodes whose wall clocks are ahead from the start, by how many ms, such as "
-    "n2=300",
-}
-"""Further options of the simulator; unlike the knobs they keep their default unless they are set."""
+    )
+    clocks_ahead: str = option(
+        "", "Nodes whose wall clocks are ahead from the start, in milliseconds, such as n2=300."
+    )
+
+
+OPTIONS = SimOptions.declarations()
 
 _CHOICES: Mapping[str, tuple[Any, ...]] = {
     "sim-delay-ms": (0.5,) * 7 + (0.05, 3.0, 3.0),
@@ -83,9 +100,8 @@ def permanent_shape(spec: TestSpec, source: str, target: str) -> Shape | None:
     >>> permanent_shape(spec, "n1", "n2").duplicate < 0.1
     True
     """
-    duplicates, reordering = (
-        float(spec.options.get(name, 0.0)) for name in ("sim-duplicates", "sim-reordering")
-    )
+    options = SimOptions.of(spec)
+    duplicates, reordering = options.sim_duplicates, options.sim_reordering
     if not duplicates and not reordering:
         return None
     random = Random(spec.seed).child("link-nature", source, target)
@@ -101,7 +117,7 @@ _LATE_MS = 2000.0
 
 def permanent_client_shape(spec: TestSpec, source: str, target: str) -> Shape | None:
     """What a link between clients and a node always does, to requests and to answers; None: nothing."""
-    loss = float(spec.options.get("sim-client-loss", 0.0))
+    loss = SimOptions.of(spec).sim_client_loss
     if not loss:
         return None
     random = Random(spec.seed).child("link-nature", source, target)
@@ -142,22 +158,17 @@ class Knobs(msgspec.Struct, frozen=True, kw_only=True):
         Raises:
             RequestError: an option is malformed.
         """
-        values: dict[str, Any] = {}
-        for name, choices in _CHOICES.items():
-            value = random.stream("knob", name).choice(choices)
-            values[name] = _check(name, options[name], value) if name in options else value
-        return cls(**{name[4:].replace("-", "_"): value for name, value in values.items()})
-
-
-def _check(name: str, value: Any, default: Any) -> Any:
-    if isinstance(default, str):
-        if value in ("time", "shuffled"):
-            return value
-        raise RequestError(f"option {name}={value!r}: use time or shuffled")
-    try:
-        value_ms = float(value)
-    except (TypeError, ValueError):
-        value_ms = -1.0
-    if not 0.0 <= value_ms <= 60_000.0:
-        raise RequestError(f"option {name}={value!r}: a number of milliseconds, 0 or more")
-    return value_ms
+        drawn = {
+            name: random.stream("knob", name).choice(choices)
+            for name, choices in _CHOICES.items()
+        }
+        values = {**drawn, **options}
+        for name, declared in KnobOptions.declarations().items():
+            declared.check(name, values[name])
+        chosen: Any = KnobOptions.of(values)
+        return cls(
+            delay_ms=chosen.sim_delay_ms,
+            jitter_ms=chosen.sim_jitter_ms,
+            fsync_ms=chosen.sim_fsync_ms,
+            order=chosen.sim_order,
+        )

@@ -3,7 +3,8 @@
 Besides the nodes, two programs run there: ``remote/supervisor`` and the agent for link faults.
 """
 
-from splitbrain.substrates.ssh.options import OPTIONS
+from splitbrain.substrates.ssh.options import SshOptions
 from splitbrain.substrates.ssh.substrate import SshSubstrate
 
 SUBSTRATES = {"ssh": SshSubstrate}
+OPTIONS = SshOptions.declarations()

@@ -22,7 +22,6 @@ from splitbrain.substrates.packets.client import missing_faults
 from splitbrain.substrates.packets.testbed import LINK_FAULTS
 from splitbrain.substrates.ssh.connection import Connection, Login, Shells, login_of
 from splitbrain.substrates.ssh.hosts import Entry
-from splitbrain.substrates.ssh.options import Options
 
 _SHELLS = 2
 _PYTHON_MIN = (3, 9)
@@ -271,14 +270,14 @@ class Limitations(msgspec.Struct, frozen=True):
     no_mounts: str = ""
 
 
-async def limitations(options: Options) -> Limitations:
+async def limitations(hosts: Iterable[Entry]) -> Limitations:
     """What is not possible on every one of these hosts.
 
     Raises:
         HostError: a host cannot be reached.
     """
     results = await asyncio.gather(
-        *(_limitations_of(entry) for entry in options.hosts), return_exceptions=True
+        *(_limitations_of(entry) for entry in hosts), return_exceptions=True
     )
     missing: dict[Fault, str] = {}
     no_mounts = ""

@@ -1,77 +1,54 @@
-"""The options of ``--on ssh``: pure parsing."""
+"""The options of ``--on ssh``."""
 
 from __future__ import annotations
 
-import msgspec
+from collections.abc import Sequence
 
-from splitbrain.contracts.option import Option
+from splitbrain.contracts.option import option
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import RequestError
-from splitbrain.substrates.real.testbed import KEEP_DATA, bool_option
+from splitbrain.substrates.packets.testbed import PortOptions
 from splitbrain.substrates.ssh.hosts import Entry, refuse_unowned, split_hosts
 
-_PORT = 20160
 
-OPTIONS = {
-    "keep-data": KEEP_DATA,
-    "hosts": Option(
-        words="ssh: the hosts, as --node and --hosts write them: 'n1=user@host own=yes; n2=...'"
-    ),
-    "remote-dir": Option(
-        words="ssh: parent of the run's directory on the hosts (default: in /tmp)"
-    ),
-}
+class SshOptions(PortOptions, owner="ssh"):
+    hosts: str = option(
+        "",
+        "The hosts, in the form that --node and --hosts produce: 'n1=user@host own=yes; n2=...'.",
+    )
+    remote_dir: str = option(
+        "",
+        "Directory on the hosts in which the run's directory is created.  The default is /tmp.",
+    )
 
-
-class Options(msgspec.Struct, frozen=True, kw_only=True):
-    """The options for the hosts of a test.
-
-    Attributes:
-        hosts: ``hosts=...``: one for each node, in the spec's order.
-        remote_dir: ``remote-dir=DIR``: the parent of the run's directory on the hosts; empty: in /tmp.
-        port: ``port=20160``: the port of every node.
-        keep_data: ``keep-data=true``: copy the nodes' data into the run directory at the end.
-    """
-
-    hosts: tuple[Entry, ...]
-    remote_dir: str = ""
-    port: int = _PORT
-    keep_data: bool = False
-
-    @classmethod
-    def from_spec(cls, spec: TestSpec) -> Options:
-        """Read and check the options of a test.
-
-        Raises:
-            RequestError: one is malformed, or the user has not confirmed that a host may be used.
-        """
-        text = str(spec.options.get("hosts", ""))
-        if not text.strip():
-            raise RequestError(
-                "--on ssh needs hosts: name each with --node HOST, or list them in a file for "
-                "--hosts FILE"
-            )
-        hosts = split_hosts(text)
-        refuse_unowned(hosts)
-        by_name = {entry.name: entry for entry in hosts}
-        missing = [name for name in spec.nodes if name not in by_name]
-        if missing:
-            raise RequestError(
-                f"option hosts has no host for the node {missing[0]}: it names "
-                f"{', '.join(by_name)}, and the test has {', '.join(spec.nodes)}"
-            )
-        remote_dir = str(spec.options.get("remote-dir", ""))
+    def validate(self, spec: TestSpec) -> None:
+        self.hosts_of(spec.nodes)
+        remote_dir = self.remote_dir
         if remote_dir and not (remote_dir.startswith("/") and 1 < len(remote_dir) <= 60):
             raise RequestError(
                 f"option remote-dir={remote_dir!r}: choose an absolute path of at most 60 bytes, "
                 "because paths of unix sockets must be short"
             )
-        port = spec.options.get("port", _PORT)
-        if not isinstance(port, int) or not 0 < port < 65536:
-            raise RequestError(f"option port={port!r}: choose one from 1 to 65535")
-        return cls(
-            hosts=tuple(by_name[name] for name in spec.nodes),
-            remote_dir=remote_dir,
-            port=port,
-            keep_data=bool_option(spec, "keep-data", default=False),
-        )
+        if self.port == 0:
+            raise RequestError("option port=0: choose one from 1 to 65535")
+
+    def hosts_of(self, nodes: Sequence[str]) -> tuple[Entry, ...]:
+        """The host of each node.
+
+        Raises:
+            RequestError: a host is missing or malformed, or the user has not confirmed owning it.
+        """
+        if not self.hosts.strip():
+            raise RequestError(
+                "--on ssh needs hosts: name each with --node HOST, or list them in a file for "
+                "--hosts FILE"
+            )
+        hosts = split_hosts(self.hosts)
+        refuse_unowned(hosts)
+        by_name = {entry.name: entry for entry in hosts}
+        if missing := [name for name in nodes if name not in by_name]:
+            raise RequestError(
+                f"option hosts has no host for the node {missing[0]}: it names "
+                f"{', '.join(by_name)}, and the test has {', '.join(nodes)}"
+            )
+        return tuple(by_name[name] for name in nodes)

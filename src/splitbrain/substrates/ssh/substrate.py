@@ -14,7 +14,8 @@ from splitbrain.contracts.testbed import RunInfo
 from splitbrain.errors import HostError
 from splitbrain.substrates.real.node import LIMITS_NEED
 from splitbrain.substrates.real.testbed import RealSubstrate, RealTestbed
-from splitbrain.substrates.ssh.options import Options
+from splitbrain.substrates.ssh.hosts import Entry
+from splitbrain.substrates.ssh.options import SshOptions
 
 if TYPE_CHECKING:
     from splitbrain.substrates.ssh.access import Limitations
@@ -59,10 +60,8 @@ class SshSubstrate(RealSubstrate):
             RequestError: an option of the substrate is malformed.
             HostError: a host cannot be reached, or another run uses it.
         """
-        options = Options.from_spec(spec)
-        return (
-            _host_limitations(options).missing if self._asks_hosts and _has_paramiko() else {}
-        )
+        hosts = SshOptions.from_spec(spec).hosts_of(spec.nodes)
+        return _host_limitations(hosts).missing if self._asks_hosts and _has_paramiko() else {}
 
     def why_no_mounts(self, spec: TestSpec) -> str | None:
         """Why programs cannot have disks with faults on these hosts; None if they can."""
@@ -70,10 +69,12 @@ class SshSubstrate(RealSubstrate):
             return None
         if importlib.util.find_spec("mfusepy") is None:
             return "the package mfusepy is missing: pip install 'splitbrain[power]'"
-        return _host_limitations(Options.from_spec(spec)).no_mounts or None
+        return (
+            _host_limitations(SshOptions.from_spec(spec).hosts_of(spec.nodes)).no_mounts or None
+        )
 
     async def _testbed(self, run: RunInfo) -> RealTestbed[Any]:
-        options = Options.from_spec(run.spec)
+        options = SshOptions.from_spec(run.spec)
         if not _has_paramiko():
             raise HostError(f"--on ssh needs {_PARAMIKO_NEED}")
         from splitbrain.substrates.ssh.testbed import SshTestbed
@@ -82,7 +83,7 @@ class SshSubstrate(RealSubstrate):
 
 
 @functools.cache
-def _host_limitations(options: Options) -> Limitations:
+def _host_limitations(hosts: tuple[Entry, ...]) -> Limitations:
     from splitbrain.substrates.ssh.access import limitations
 
-    return asyncio.run(limitations(options))
+    return asyncio.run(limitations(hosts))

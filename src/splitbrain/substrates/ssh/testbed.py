@@ -6,18 +6,19 @@ import asyncio
 
 from splitbrain.contracts.testbed import RunInfo
 from splitbrain.errors import HostError
+from splitbrain.substrates.packets.addresses import PORT
 from splitbrain.substrates.packets.testbed import PacketTestbed
 from splitbrain.substrates.real.testbed import gather_all
 from splitbrain.substrates.ssh.host import SshHost
 from splitbrain.substrates.ssh.hosts import Entry
 from splitbrain.substrates.ssh.install import Installer
-from splitbrain.substrates.ssh.options import Options
+from splitbrain.substrates.ssh.options import SshOptions
 
 
 class SshTestbed(PacketTestbed[SshHost]):
     """See ``contracts.testbed.Testbed``."""
 
-    def __init__(self, run: RunInfo, options: Options) -> None:
+    def __init__(self, run: RunInfo, options: SshOptions) -> None:
         super().__init__(run, keep_data=options.keep_data)
         self._options = options
         self._hosts: list[SshHost] = []
@@ -33,13 +34,14 @@ class SshTestbed(PacketTestbed[SshHost]):
                     installer=installer,
                     run=self.run,
                     parent=self._options.remote_dir,
-                    port=self._options.port,
+                    port=self._options.port or PORT,
                     files=self.files,
                 )
             )
 
-        await gather_all(connect(entry) for entry in self._options.hosts)
-        self._hosts.sort(key=lambda host: self._options.hosts.index(host.entry))
+        entries = self._options.hosts_of(self.run.spec.nodes)
+        await gather_all(connect(entry) for entry in entries)
+        self._hosts.sort(key=lambda host: entries.index(host.entry))
         addresses = [host.ip for host in self._hosts]
         for host in self._hosts:
             if not host.ip or addresses.count(host.ip) > 1:
