@@ -21,7 +21,7 @@ splitbrain.errors.RequestError: option eviction=fifo: one of lru, random is need
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from functools import cache
 from types import NoneType, UnionType
 from typing import (
@@ -38,7 +38,7 @@ from typing import (
 
 import msgspec
 
-from splitbrain.contracts.spec import Scalar, TestSpec
+from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import RequestError, UnknownName
 
 MOST = 1_000_000.0
@@ -79,6 +79,26 @@ def words_of(value: object) -> tuple[str, ...]:
     (('leader', 'minority'), ('3',))
     """
     return tuple(word for word in (part.strip() for part in str(value).split(",")) if word)
+
+
+def milliseconds_by_node(name: str, text: str, nodes: Collection[str]) -> dict[str, float]:
+    """Parse the value of an option that assigns milliseconds to nodes.
+
+    >>> milliseconds_by_node("slow-disks", "n1=20,n3=5", ("n1", "n2", "n3"))
+    {'n1': 20.0, 'n3': 5.0}
+    """
+    numbers: dict[str, float] = {}
+    for pair in filter(None, text.split(",")):
+        node, _, number = pair.partition("=")
+        try:
+            numbers[node.strip()] = float(number)
+        except ValueError:
+            raise RequestError(f"option {name}={text}: write it as NODE=MS,NODE=MS") from None
+        if node.strip() not in nodes or not 0 <= numbers[node.strip()] <= 60_000:
+            raise RequestError(
+                f"option {name}: {pair!r} is no node with a number of milliseconds up to 60000"
+            )
+    return numbers
 
 
 class Option(msgspec.Struct, frozen=True, kw_only=True):
@@ -203,44 +223,87 @@ def option(
         alone: the word of ``some_of`` that cannot be combined with others.
         kind: what error messages call a word of ``some_of``, such as "shape".
     """
-    return Option(
-        words=help,
-        default=default,
-        between=between,
-        one_of=one_of,
-        some_of=some_of,
-        alone=alone,
-        kind=kind,
+    return _Attribute(
+        Option(
+            words=help,
+            default=default,
+            between=between,
+            one_of=one_of,
+            some_of=some_of,
+            alone=alone,
+            kind=kind,
+        )
     )
+
+
+class _Attribute:
+    """An option as an attribute.
+
+    The value is converted when it is first read.  Until then it may have any type, because a plugin
+    may have declared an option of the same name.
+    """
+
+    def __init__(self, declared: Option) -> None:
+        self.declared = declared
+
+    def __set_name__(self, owner: type, attribute: str) -> None:
+        self.attribute = attribute
+        self.name = attribute.replace("_", "-")
+
+    def __get__(self, options: Options | None, owner: type[Options]) -> Any:
+        if options is None:
+            return self
+        declared = owner._declarations()[self.name]
+        value = declared.convert(self.name, options._values.get(self.name, declared.default))
+        vars(options)[self.attribute] = value
+        return value
 
 
 class Options:
     """Base class of a component's options.  Instances are immutable and hold typed values.
 
-    A subclass inherits the options of its bases, which keep their owners.
+    A subclass inherits the options of its bases, which keep their owners.  It changes the default
+    of an inherited option by assigning a plain value:
+
+    >>> class PoolOptions(Options, owner="pool"):
+    ...     size: int = option(4, "Number of connections.")
+    >>> class LargePoolOptions(PoolOptions):
+    ...     size = 64
+    >>> LargePoolOptions.of({}), LargePoolOptions.given({})
+    (LargePoolOptions(size=64), LargePoolOptions(size=None))
     """
 
     _owner: ClassVar[str] = ""
+    _values: Mapping[str, Any]
 
     def __init_subclass__(cls, *, owner: str = "") -> None:
         cls._owner = owner or cls._owner
+        for attribute, value in list(vars(cls).items()):
+            inherited = getattr(super(cls, cls), attribute, None)
+            if isinstance(value, _Attribute):
+                value.declared = msgspec.structs.replace(value.declared, owner=cls._owner)
+            elif isinstance(inherited, _Attribute):
+                replacement = _Attribute(inherited.declared.by_default(value))
+                replacement.__set_name__(cls, attribute)
+                setattr(cls, attribute, replacement)
 
     def __init__(self, **values: Any) -> None:
         """Take values by attribute name; the other options get their defaults."""
-        for name, declared in self._declarations().items():
-            attribute = name.replace("-", "_")
-            vars(self)[attribute] = declared.convert(
-                name, values.pop(attribute, declared.default)
-            )
-        if values:
-            raise TypeError(f"{type(self).__name__} has no option {next(iter(values))!r}")
+        vars(self)["_values"] = self.named(**values)
 
     @classmethod
     def of(cls, source: TestSpec | Mapping[str, Any], /, **defaults: Any) -> Self:
         """The values in a spec or in its ``options``.  Keyword arguments replace declared defaults."""
         given = source.options if isinstance(source, TestSpec) else source
-        names = cls._declarations().keys() & given.keys()
-        return cls(**defaults | {name.replace("-", "_"): given[name] for name in names})
+        options = cls.__new__(cls)
+        vars(options)["_values"] = {**cls.named(**defaults), **given}
+        return options
+
+    @classmethod
+    def given(cls, source: TestSpec | Mapping[str, Any], /) -> Self:
+        """Like ``of``, but every option that is not given is None."""
+        given = source.options if isinstance(source, TestSpec) else source
+        return cls.of({**dict.fromkeys(cls._declarations()), **given})
 
     @classmethod
     def declarations(cls) -> dict[str, Option]:
@@ -248,38 +311,39 @@ class Options:
         return dict(cls._declarations())
 
     @classmethod
-    def named(cls, **values: Scalar) -> dict[str, Scalar]:
+    def named(cls, **values: Any) -> dict[str, Any]:
         """Values by their names on the command line, for the ``options`` of a new spec."""
-        cls(**values)
-        return {name.replace("_", "-"): value for name, value in values.items()}
+        named = {attribute.replace("_", "-"): value for attribute, value in values.items()}
+        if unknown := named.keys() - cls._declarations().keys():
+            raise TypeError(f"{cls.__name__} has no option {min(unknown)!r}")
+        return named
 
     @classmethod
     @cache
     def _declarations(cls) -> Mapping[str, Option]:
         annotations = get_type_hints(cls)
         return {
-            attribute.replace("_", "-"): _with_type(
-                declared, annotations[attribute], vars(base)["_owner"]
-            )
+            each.name: _with_type(each.declared, annotations[attribute])
             for base in reversed(cls.__mro__)
-            for attribute, declared in vars(base).items()
-            if isinstance(declared, Option)
+            for attribute, each in vars(base).items()
+            if isinstance(each, _Attribute)
         }
 
     def __setattr__(self, name: str, value: Any) -> None:
         raise AttributeError(f"{type(self).__name__} is immutable")
 
     def __repr__(self) -> str:
-        values = ", ".join(f"{name}={value!r}" for name, value in vars(self).items())
+        attributes = (name.replace("-", "_") for name in self._declarations())
+        values = ", ".join(f"{name}={getattr(self, name)!r}" for name in attributes)
         return f"{type(self).__name__}({values})"
 
 
-def _with_type(declared: Option, annotation: Any, owner: str) -> Option:
+def _with_type(declared: Option, annotation: Any) -> Option:
     """Complete a declaration from its annotation.  A value with several types is used as given."""
     if get_origin(annotation) in (Union, UnionType):
         first, *others = (each for each in get_args(annotation) if each is not NoneType)
         annotation = None if others else first
-    changes: dict[str, Any] = {"type": get_origin(annotation) or annotation, "owner": owner}
+    changes: dict[str, Any] = {"type": get_origin(annotation) or annotation}
     if changes["type"] is Literal:
         changes |= {"type": str, "one_of": get_args(annotation)}
     elif changes["type"] is tuple and get_origin(word := get_args(annotation)[0]) is Literal:

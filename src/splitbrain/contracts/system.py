@@ -10,6 +10,7 @@ import msgspec
 
 from splitbrain.contracts.choices import Choices
 from splitbrain.contracts.fault import Fault, Limit
+from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.contracts.spec import Scalar, ScheduledFault, TestSpec
 from splitbrain.contracts.testbed import Testbed
 from splitbrain.contracts.workload import Kv
@@ -154,8 +155,12 @@ class System:
         return self.election_s
 
     def op_timeout_s(self, spec: TestSpec) -> float:
-        """A client's timeout for one operation: ``op-timeout``, by default 2 T."""
-        return float(spec.options.get("op-timeout", 2 * self.election_timeout_s(spec)))
+        """A client's timeout for one operation."""
+        return RunOptions.of(spec).op_timeout or self.default_op_timeout_s(spec)
+
+    def default_op_timeout_s(self, spec: TestSpec) -> float:
+        """The timeout for one operation if the option ``op-timeout`` is not given."""
+        return 2.0 * self.election_timeout_s(spec)
 
     def times(self, spec: TestSpec) -> Mapping[str, float]:
         """Protocol times in seconds, for the report."""
@@ -237,6 +242,17 @@ class _WithDefaults(System):
 def fault_model_of(system: System, spec: TestSpec) -> Mapping[Fault, Limit]:
     """The faults under which a system promises to be correct, with the options of this test."""
     return with_defaults(system).withstands(spec)
+
+
+def longest_op_timeout_s(system: System, spec: TestSpec) -> float:
+    """The timeout from which the harness derives its own limit for one operation.
+
+    A system can raise the limit, but not lower it: with a short timeout for each request, a client
+    may still need 2 T to find a new leader.
+    """
+    system = with_defaults(system)
+    least_s = RunOptions.of(spec).op_timeout or System.default_op_timeout_s(system, spec)
+    return max(least_s, system.op_timeout_s(spec))
 
 
 def explanation_of(

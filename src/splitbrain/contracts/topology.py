@@ -14,6 +14,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from splitbrain.contracts.option import Option
+from splitbrain.contracts.shared_options import TestbedOptions
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.env.random import Random
 
@@ -48,7 +49,7 @@ def distance_ms(spec: TestSpec, node: str, other: str) -> float:
     """How much longer a message takes between two nodes than within one site."""
     if site_of(spec, node) == site_of(spec, other):
         return 0.0
-    return float(spec.options.get("site-delay-ms", SITE_DELAY_MS))
+    return TestbedOptions.of(spec).site_delay_ms
 
 
 def jitter_ms(spec: TestSpec, node: str, other: str) -> float:
@@ -58,7 +59,7 @@ def jitter_ms(spec: TestSpec, node: str, other: str) -> float:
     >>> round(jitter_ms(spec, "n1", "n2"), 1), round(jitter_ms(spec, "n2", "n1"), 1)
     (6.5, 7.2)
     """
-    max_ms = float(spec.options.get("link-jitter-ms", 0.0))
+    max_ms = TestbedOptions.of(spec).link_jitter_ms
     return max_ms and max_ms * Random(spec.seed).fraction("link-jitter", node, other)
 
 

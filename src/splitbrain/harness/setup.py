@@ -9,7 +9,7 @@ from functools import partial
 from typing import Any, TypeVar
 
 from splitbrain.contracts.nemesis import FaultPackage, Nemesis
-from splitbrain.contracts.system import RunningSystem, fault_model_of
+from splitbrain.contracts.system import RunningSystem, fault_model_of, longest_op_timeout_s
 from splitbrain.contracts.test import Recorder, Test, World
 from splitbrain.contracts.testbed import RunInfo, Testbed
 from splitbrain.env.tasks import end_tasks
@@ -111,10 +111,7 @@ class Setup:
         self._recorder = recorder
         spec = test.spec
         election_s = test.system.election_timeout_s(spec)
-        op_timeout_s = float(spec.options.get("op-timeout", 2.0 * election_s))
-        system_timeout = getattr(test.system, "op_timeout_s", None)
-        if callable(system_timeout):  # the harness must not give up before the client does
-            op_timeout_s = max(op_timeout_s, system_timeout(spec))
+        op_timeout_s = longest_op_timeout_s(test.system, spec)
         self.op_limit_ns = round((3.0 * op_timeout_s + 5.0 + test.workload.wait_s) * 1e9)
         self.nemesis_limit_ns = round(_NEMESIS_TIMEOUT_S * 1e9)
         self.recovery_s = float(spec.options.get("recovery-seconds", _RECOVERY_TIMEOUT_S))

@@ -23,8 +23,6 @@ when its factories are called.
 
 from __future__ import annotations
 
-import importlib
-import pkgutil
 from collections import ChainMap
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from functools import cached_property, partial, wraps
@@ -34,9 +32,12 @@ from typing import Any, TypeVar
 import msgspec
 
 from splitbrain import nemesis
+from splitbrain.contracts import shared_options
+from splitbrain.contracts.discovery import Table
 from splitbrain.contracts.fault import BETWEEN_NODES, DISK_FAULTS, Fault
-from splitbrain.contracts.option import FIRST, MOST, Option, words_of
+from splitbrain.contracts.option import FIRST, Option
 from splitbrain.contracts.settings import check_numbers
+from splitbrain.contracts.shared_options import NO_CHECK, RunOptions
 from splitbrain.contracts.spec import Scalar, TestSpec
 from splitbrain.contracts.system import System, fault_model_of, with_defaults
 from splitbrain.contracts.test import Test
@@ -64,57 +65,6 @@ _CHECKERS = (
     "checkers.transactions",
 )
 """Packages of checkers.  Those for most history files come first: others load numpy, which is slow."""
-
-_NO_CHECK = "none"
-_CHECKS = ("replicas", _NO_CHECK)
-"""Checks that ``--check`` adds to any workload if the system supports them; by default all."""
-
-RUN_OPTIONS: Mapping[str, Option] = {
-    "scale": Option(
-        words=(
-            "factor for all protocol times of the system (1/3 by default: election timeout 1 s)"
-        ),
-        between=(0.001, 1000.0),
-    ),
-    "op-timeout": Option(
-        words="seconds a client waits for one operation (default 2 T)", between=(0.001, MOST)
-    ),
-    "ready-seconds": Option(
-        words="longest wait until the system serves", default=60, between=(0.001, MOST)
-    ),
-    "recovery-seconds": Option(words="longest final phase", default=30, between=(0.0, MOST)),
-    "served-clients": Option(
-        words="what clients do in the final phase once they have been served, until all have been: "
-        "work on, or rest",
-        default="work",
-        one_of=("work", "rest"),
-    ),
-    "answered-share": Option(
-        words="share of operations outside fault bands that must be answered",
-        default=0.9,
-        between=(0.0, 1.0),
-    ),
-    "unproven-share": Option(
-        words="share of a fault's injections that may stay unproven",
-        default=0.2,
-        between=(0.0, 1.0),
-    ),
-    "check": Option(
-        words=f"further checks of the system's own, joined by commas: {', '.join(_CHECKS)}",
-        some_of=_CHECKS,
-        alone=_NO_CHECK,
-        kind="check",
-    ),
-    "check-seconds": Option(words="budget of the checkers", default=60, between=(0.0, MOST)),
-    "trigger-seconds": Option(
-        words=(
-            "processor time for finding the faults that triggered an anomaly, in simulation; 0: none"
-        ),
-        default=10,
-        between=(0.0, MOST),
-    ),
-}
-"""Options of every run, whatever its workload, system and faults."""
 
 COMMON_CHECKERS = frozenset(
     {"undecodable", "node-crash", "earned", "availability", "unhandled", "stats"}
@@ -209,38 +159,14 @@ class _LazyTable(Mapping[str, T]):
         return len(self._table)
 
 
-class _IncrementalTable(Mapping[str, T]):
-    """A table whose entries are spread over modules, which are loaded until one has the name."""
-
-    def __init__(self, name: str, *packages: str) -> None:
-        self._unread_tables = _tables(name, *packages)
-        self._entries: dict[str, T] = {}
-
-    def __getitem__(self, name: str) -> T:
-        while name not in self._entries:
-            entries = next(self._unread_tables, None)
-            if entries is None:
-                raise KeyError(name)
-            self._entries |= entries
-        return self._entries[name]
-
-    def __iter__(self) -> Iterator[str]:
-        for entries in self._unread_tables:
-            self._entries |= entries
-        return iter(sorted(self._entries))
-
-    def __len__(self) -> int:
-        return sum(1 for _ in self)
-
-
 def builtin() -> Catalog:
     """Everything that comes with splitbrain."""
     return Catalog(
-        workloads=_LazyTable(partial(_merged_table, "WORKLOADS", "workloads")),
-        systems=_LazyTable(partial(_merged_table, "SYSTEMS", "systems")),
-        substrates=_LazyTable(partial(_merged_table, "SUBSTRATES", "substrates")),
-        checkers=_LazyTable(partial(_merged_table, "CHECKERS", *_CHECKERS)),
-        models=_IncrementalTable("FILE_MODELS", *_CHECKERS),
+        workloads=Table("WORKLOADS", "workloads"),
+        systems=Table("SYSTEMS"),
+        substrates=Table("SUBSTRATES", "substrates"),
+        checkers=Table("CHECKERS", *_CHECKERS),
+        models=Table("FILE_MODELS", *_CHECKERS),
         nemeses=_LazyTable(
             lambda: {name: family.kinds for name, family in nemesis.described().items()}
         ),
@@ -248,28 +174,17 @@ def builtin() -> Catalog:
     )
 
 
-def _tables(name: str, *packages: str) -> Iterator[Mapping[str, Any]]:
-    """The table of that name of each module and subpackage that lies directly in these packages."""
-    for package in packages:
-        parent = importlib.import_module(f"splitbrain.{package}")
-        for info in pkgutil.iter_modules(parent.__path__):
-            module = importlib.import_module(f"{parent.__name__}.{info.name}")
-            yield vars(module).get(name, {})
-
-
-def _merged_table(name: str, *packages: str) -> Mapping[str, Factory]:
-    return dict(
-        sorted(item for entries in _tables(name, *packages) for item in entries.items())
-    )
-
-
 def _merged_options() -> Mapping[str, Option]:
     """The options of all modules; one whose declarations differ has no default here."""
-    tables = _tables("OPTIONS", "workloads", "systems", "substrates")
+    tables = (
+        Table[Option]("OPTIONS", "nemesis.faults", "workloads", "substrates")
+        .by_module()
+        .values()
+    )
     merged: dict[str, Option] = {}
-    for table in (RUN_OPTIONS, nemesis.options(), *tables):
+    for table in (shared_options.OPTIONS, nemesis.options(), *tables):
         for name, option in _as_options(table).items():
-            is_same = merged.get(name, option) == option
+            is_same = merged.get(name, option).default == option.default
             merged[name] = option if is_same else option.by_default(None)
     return merged
 
@@ -342,8 +257,8 @@ def resolve(spec: TestSpec, catalog: Catalog) -> Test:
             f"option read-from=stale: {spec.workload} reads no older versions; snapshot-reads and "
             "versioned do"
         )
-    for check in words_of(spec.options.get("check", _NO_CHECK)):
-        if check != _NO_CHECK and check not in system.checks:
+    for check in RunOptions.of(spec).check:
+        if check != NO_CHECK and check not in system.checks:
             raise Unsupported(f"--check {check}: {spec.system} has no way to tell")
     for bug in spec.bugs:
         if bug not in system.bugs:
@@ -453,7 +368,7 @@ def make_workload(spec: TestSpec, catalog: Catalog) -> Workload:
             f"workload {spec.workload!r}: a checker named {reserved_names[0]!r} judges every run; "
             "give the workload's own another name"
         )
-    if "replicas" in words_of(spec.options.get("check", "")):
+    if "replicas" in RunOptions.of(spec).check:
         from splitbrain.workloads.replicas import with_replicas
 
         interval_s = float(spec.options.get("compare-every-s", 0.0))

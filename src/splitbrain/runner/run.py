@@ -23,6 +23,7 @@ from splitbrain.checkers.bands import fault_bands, overlap
 from splitbrain.checkers.phases import phase_marks
 from splitbrain.checkers.verdict import INVALID, Result, Verdict
 from splitbrain.contracts.journal import Journal, NullJournal
+from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.test import Test
 from splitbrain.env.signals import Signals
@@ -41,7 +42,7 @@ from splitbrain.results.runs import (
 )
 from splitbrain.results.uncaught import uncaught_exceptions
 from splitbrain.results.verdict_text import verdict_sentence
-from splitbrain.runner.catalog import RUN_OPTIONS, Catalog, Parts, resolve
+from splitbrain.runner.catalog import Catalog, Parts, resolve
 from splitbrain.runner.cause import cause_of
 from splitbrain.runner.judge import EXIT_CODES, judge_run
 from splitbrain.runner.limits import rare_garbage_collection
@@ -279,8 +280,7 @@ def _with_triggers(
 ) -> tuple[_Judgement, RunOutcome]:
     """Add to an invalid result which faults it needed; a signal ends only the search for them."""
     run, catalog = judgement.run, judgement.parts.catalog
-    default = RUN_OPTIONS["trigger-seconds"].default
-    seconds = float(catalog.spec_for_builtins(run.spec).options.get("trigger-seconds", default))
+    seconds = RunOptions.of(catalog.spec_for_builtins(run.spec)).trigger_seconds
     try:
         tried_faults = try_faults(run, judgement.result, catalog, pace=pace, seconds=seconds)
     except KeyboardInterrupt:

@@ -1,0 +1,94 @@
+"""Finds the bundled workloads, systems, faults and so on, and imports only what a test needs.
+
+Bundled modules declare their entries as plugins do, in tables such as ``WORKLOADS``.  Entries that
+belong to one system are declared in its package, or in the modules of its subpackages ``workloads``,
+``checkers`` and ``faults``.  Names are global: every entry can be requested with every system.
+"""
+
+from __future__ import annotations
+
+import pkgutil
+from collections.abc import Iterable, Iterator, Mapping
+from functools import cache
+from importlib import import_module
+from itertools import chain
+from typing import Final, TypeVar
+
+T = TypeVar("T")
+
+ON_DEMAND: Final = ("systems.minitikv", "systems.tikv")
+"""Systems that are imported only if no other module has a name, because they are large."""
+
+
+class Table(Mapping[str, T]):
+    """The union of the tables with one name, in the given packages and in the bundled systems.
+
+    A lookup imports modules until one has the entry.  A miss, or iteration, imports all of them.
+
+    >>> "register" in Table("WORKLOADS", "workloads")
+    True
+    """
+
+    def __init__(self, name: str, *packages: str) -> None:
+        self._name = name
+        self._packages = packages
+        self._found: dict[str, T] = {}
+
+    def __getitem__(self, name: str) -> T:
+        if name not in self._found:
+            # Most entries are in a module of the same name.
+            first = self._generic_modules() if self._packages else _systems()
+            namesakes = [module for module in first if _title(module) == name]
+            for module in chain(namesakes, self._modules(_systems())):
+                if name in (entries := self._entries(module)):
+                    self._found[name] = entries[name]
+                    break
+        return self._found[name]
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(sorted({name for each in self.by_module().values() for name in each}))
+
+    def __len__(self) -> int:
+        return sum(1 for _ in self)
+
+    def by_module(self) -> dict[str, Mapping[str, T]]:
+        """The table of each module, by its name relative to ``splitbrain``."""
+        return {module: self._entries(module) for module in self._modules(_systems())}
+
+    def for_system(self, system: str) -> dict[str, T]:
+        """All entries except those of other systems, which are not imported."""
+        modules = self._modules(each for each in _systems() if _title(each) == system)
+        return {name: entry for each in modules for name, entry in self._entries(each).items()}
+
+    def _generic_modules(self) -> Iterator[str]:
+        return chain.from_iterable(map(_children, self._packages))
+
+    def _modules(self, systems: Iterable[str]) -> Iterator[str]:
+        yield from self._generic_modules()
+        subpackages = {_title(package) for package in self._packages}
+        for system in systems:
+            yield system
+            for child in _children(system):
+                if _title(child) in subpackages:
+                    yield from _children(child)
+
+    def _entries(self, module: str) -> Mapping[str, T]:
+        entries: Mapping[str, T] = vars(import_module(f"splitbrain.{module}")).get(
+            self._name, {}
+        )
+        return entries
+
+
+@cache
+def _children(package: str) -> tuple[str, ...]:
+    """The modules and packages directly in a package."""
+    path = vars(import_module(f"splitbrain.{package}")).get("__path__", [])
+    return tuple(f"{package}.{module.name}" for module in pkgutil.iter_modules(path))
+
+
+def _systems() -> list[str]:
+    return sorted(_children("systems"), key=ON_DEMAND.__contains__)
+
+
+def _title(module: str) -> str:
+    return module.rpartition(".")[2].replace("_", "-")
