@@ -14,7 +14,7 @@ from splitbrain.contracts.spec import FORMAT, ScheduledFault, TestSpec
 from splitbrain.errors import HostError, MalformedFile, NewerStore
 from splitbrain.history.op import Op
 from splitbrain.results import runs
-from splitbrain.results.run_result import RunResult
+from splitbrain.results.run_result import StoredResult
 from splitbrain.results.runs import RunRecorder, create_run, is_run, read_run, write_result
 
 SPEC = TestSpec(
@@ -101,13 +101,13 @@ def test_a_result_is_read_as_it_was_written(tmp_path: Path) -> None:
             Anomaly(kind="stale", explanation="why", ops=(3, 4), key="k", picture={"a": [1]}),
         ),
     )  # fmt: skip
-    result = RunResult(
+    result = StoredResult(
         verdict="invalid", summary="both", assumed=("a",), undecided=("key 3",),
         anomalies=checker_result.anomalies, checkers={"linearizable": checker_result},
     )  # fmt: skip
     write_result(path, result)
     assert read_run(path).result == result
-    unknown = RunResult(verdict="unknown", summary="cut", reason="unfinished")
+    unknown = StoredResult(verdict="unknown", summary="cut", reason="unfinished")
     write_result(path, unknown)
     assert read_run(path).result == unknown
     assert not list(path.glob(".*"))

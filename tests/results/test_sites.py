@@ -11,7 +11,7 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.history.history import History
 from splitbrain.history.op import NEMESIS, Op
 from splitbrain.results.report import ReportData, build_report
-from splitbrain.results.run_result import RunResult, complete_result
+from splitbrain.results.run_result import StoredResult, complete_result
 from splitbrain.results.runs import RunRecorder, create_run
 from splitbrain.results.sites import (
     Calls,
@@ -147,6 +147,6 @@ def test_a_stored_run_gets_its_sites_when_it_is_checked(tmp_path: Path) -> None:
         recorder.event(event)
     recorder.close()
     check_path(directory, CheckOptions(), builtin())
-    result = msgspec.json.decode((directory / "result.json").read_bytes(), type=RunResult)
+    result = msgspec.json.decode((directory / "result.json").read_bytes(), type=StoredResult)
     assert result.sites == sites_of(SPEC, HISTORY)
     assert result.regions == regions_of(SPEC, HISTORY, EVENTS)

@@ -19,7 +19,7 @@ from hypothesis import strategies as st
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.results.ci import CiJob
 from splitbrain.results.drill.record import DrillRecord, RunRecord, ScenarioRecord
-from splitbrain.results.run_result import RunResult
+from splitbrain.results.run_result import StoredResult
 from splitbrain.results.runs import at_work, create_run, write_result
 from splitbrain.results.store_index import StoreEntry, StoreIndex, walk
 from splitbrain.results.store_index.query import BadQuery, parse
@@ -43,8 +43,8 @@ def settled(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(walk, "_SETTLED_NS", -(10**12))
 
 
-def run_result(verdict: str, sentence: str) -> RunResult:
-    return RunResult(
+def run_result(verdict: str, sentence: str) -> StoredResult:
+    return StoredResult(
         verdict=verdict, summary=sentence, sentence=f"{verdict.upper()}: {sentence}"
     )  # type: ignore[arg-type]
 

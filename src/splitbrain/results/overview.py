@@ -9,12 +9,12 @@ from __future__ import annotations
 from contextlib import suppress
 
 from splitbrain.checkers.verdict import Result
-from splitbrain.results.run_result import RunResult, with_fields
+from splitbrain.results.run_result import StoredResult, with_fields
 from splitbrain.results.runs import StoredRun
 from splitbrain.results.verdict_text import verdict_sentence
 
 
-def with_overview(result: Result, run: StoredRun) -> RunResult:
+def with_overview(result: Result, run: StoredRun) -> StoredResult:
     """``result`` with the sentence and the figures of the run, as it is stored."""
     from splitbrain.results.experiment.measurements import figures_of, measure  # loads numpy
 

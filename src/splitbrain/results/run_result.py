@@ -33,7 +33,7 @@ class TriedFault(msgspec.Struct, frozen=True, kw_only=True):
     clean: bool
 
 
-class RunResult(Result, frozen=True, kw_only=True):
+class StoredResult(Result, frozen=True, kw_only=True):
     """The answer of all checkers on a run, and what else is told of it.
 
     Attributes:
@@ -55,7 +55,7 @@ class RunResult(Result, frozen=True, kw_only=True):
 
 
 def tried_faults_of(result: Result | None) -> tuple[TriedFault, ...]:
-    return result.tried_faults if isinstance(result, RunResult) else ()
+    return result.tried_faults if isinstance(result, StoredResult) else ()
 
 
 def with_tried_faults(result: Result, tried: tuple[TriedFault, ...]) -> Result:
@@ -75,6 +75,6 @@ def complete_result(
     return result
 
 
-def with_fields(result: Result, **fields: Any) -> RunResult:
+def with_fields(result: Result, **fields: Any) -> StoredResult:
     """``result`` with fields that only the result of a run has."""
-    return RunResult(**{**msgspec.structs.asdict(result), **fields})
+    return StoredResult(**{**msgspec.structs.asdict(result), **fields})

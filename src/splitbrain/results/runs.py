@@ -36,7 +36,7 @@ from splitbrain.history.jsonl import JsonlWriter, read_history
 from splitbrain.history.op import NEMESIS, Op
 from splitbrain.results.ci import FILE as CI_FILE
 from splitbrain.results.ci import CiJob, read_ci_job
-from splitbrain.results.run_result import RunResult
+from splitbrain.results.run_result import StoredResult
 
 _TAIL_LINES = 40
 _TAIL_BYTES = 64 * 1024
@@ -61,7 +61,7 @@ class StoredRun(msgspec.Struct, frozen=True, kw_only=True):
     faults: tuple[ScheduledFault, ...] = ()
     events: tuple[Mapping[str, Any], ...] = ()
     log_tails: Mapping[str, Sequence[str]] = {}
-    result: RunResult | None = None
+    result: StoredResult | None = None
     notes: tuple[str, ...] = ()
     ci: CiJob | None = None
 
@@ -362,11 +362,11 @@ def _read_tails(directory: Path) -> dict[str, Sequence[str]]:
     return tails
 
 
-def _read_result(path: Path, notes: list[str]) -> RunResult | None:
+def _read_result(path: Path, notes: list[str]) -> StoredResult | None:
     if not path.exists():
         return None
     try:
-        return decode_record(path.read_bytes(), RunResult)
+        return decode_record(path.read_bytes(), StoredResult)
     except NestedTooDeeply as error:
         raise MalformedFile(path, None, str(error)) from error
     except msgspec.MsgspecError as error:

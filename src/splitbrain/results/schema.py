@@ -52,7 +52,7 @@ from splitbrain.results.hunts import (
     Shrunk,
     Trial,
 )
-from splitbrain.results.run_result import RunResult, TriedFault
+from splitbrain.results.run_result import StoredResult, TriedFault
 from splitbrain.results.sites import Calls, Lead, Region, Site
 from splitbrain.results.store_index.entry import StoreEntry
 from splitbrain.results.trends.output import SeriesOutput, TrendsOutput
@@ -169,7 +169,7 @@ _VERSIONS = (
     "run directory, and this schema is that of format 1."
 )
 SCHEMAS: Mapping[str, tuple[str, str, tuple[type, ...]]] = {
-    "result": ("A run's result.json", _VERSIONS, (RunResult,)),
+    "result": ("A run's result.json", _VERSIONS, (StoredResult,)),
     "verdict": (
         "What splitbrain run --json and splitbrain check --json print",
         "One object on stdout; over several runs or files, one that holds the others.",
@@ -210,7 +210,7 @@ _TYPES_BY_NAME: Mapping[str, type] = {
     kind.__name__: kind
     for kind in (
         Result, Anomaly, VerdictOutput, SeveralOutput, DrillOutput, ScenarioRecord, RunRecord,
-        ExperimentRecord, ArmRecord, Spread, Ranking, Judged, RunResult, Site, Calls, Region, Lead,
+        ExperimentRecord, ArmRecord, Spread, Ranking, Judged, StoredResult, Site, Calls, Region, Lead,
         TriedFault, HuntOutput, Finding, Cause, Shrunk, SelftestOutput, Trial, ShrinkOutput,
         ReplayOutput, Difference, CiJob, TestSpec, ScheduledFault, ScriptedOperation, LeftOut,
         TrendsOutput, SeriesOutput, Trouble, Shift, StoreEntry,

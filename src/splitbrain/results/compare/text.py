@@ -69,14 +69,14 @@ def anomaly_rows(comparison: Comparison) -> list[Row]:
     return [
         (
             visible(kind_text(anomaly.kind)),
-            _anomalies(anomaly.first, anomaly.only_first),
-            _anomalies(anomaly.second, anomaly.only_second),
+            _anomaly_cell(anomaly.first, anomaly.only_first),
+            _anomaly_cell(anomaly.second, anomaly.only_second),
         )
         for anomaly in comparison.anomalies
     ]
 
 
-def _anomalies(number: int, keys: Sequence[str]) -> str:
+def _anomaly_cell(number: int, keys: Sequence[str]) -> str:
     """The number of anomalies, and the keys that only this run has."""
     more_keys = ["others"] if keys[_KEYS_MAX:] else []
     keys_text = and_list([*(shorten(key, _CELL_MAX) for key in keys[:_KEYS_MAX]), *more_keys])

@@ -13,7 +13,7 @@ from splitbrain.results.report.states import Reasoning, State
 from splitbrain.results.report.versions import Versions
 from splitbrain.results.text import clock, visible
 
-_LINE_MAX = 400
+_TEXT_LINE_MAX = 400
 _LOG_LINES_MAX = 40
 
 
@@ -113,7 +113,7 @@ def card_text(card: Card) -> str:
     for title, body in sections:
         if body:
             lines += ["", f"{title}:", *(f"  {line}" for line in body)]
-    return "\n".join(cut(visible(line), _LINE_MAX) for line in lines)
+    return "\n".join(cut(visible(line), _TEXT_LINE_MAX) for line in lines)
 
 
 def _row_line(row: Row) -> str:

@@ -64,14 +64,14 @@ def lease_strip(
     strip = Strip(
         name="leases",
         title="Leases, by which a leader reads alone",
-        summary=_summary(leases),
+        summary=_lease_summary(leases),
         height=0,
         svg=svg_markup(()),
     )
     return holder_strip(strip, leases, nodes=nodes, bands=bands, horizon_ns=horizon_ns)
 
 
-def _summary(leases: Sequence[Holding]) -> str:
+def _lease_summary(leases: Sequence[Holding]) -> str:
     double_leases = overlaps(leases)
     if not double_leases:
         return f"{plural(len(leases), 'lease')}, as reported by the nodes; never two at once"

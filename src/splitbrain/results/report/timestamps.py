@@ -113,14 +113,14 @@ def timestamp_strip(
     strip = Strip(
         name="timestamps",
         title="Who gives timestamps",
-        summary=_summary(issuers, events),
+        summary=_timestamp_summary(issuers, events),
         height=0,
         svg=svg_markup(()),
     )
     return holder_strip(strip, issuers, events, nodes=nodes, bands=bands, horizon_ns=horizon_ns)
 
 
-def _summary(issuers: Sequence[Holding], events: Sequence[HolderEvent]) -> str:
+def _timestamp_summary(issuers: Sequence[Holding], events: Sequence[HolderEvent]) -> str:
     names = list(dict.fromkeys(visible(issuer.node) for issuer in issuers))
     parts = [f"{and_list(names[:5])}{' and others' if len(names) > 5 else ''}, as they report"]
     steps_back = [event for event in events if event.text.startswith("back")]

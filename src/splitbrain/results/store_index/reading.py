@@ -22,7 +22,7 @@ from splitbrain.results.drill.cases import headline, is_in_shard, outcome
 from splitbrain.results.drill.record import DrillRecord
 from splitbrain.results.experiment.record import ExperimentRecord
 from splitbrain.results.hunts import Finding
-from splitbrain.results.run_result import RunResult
+from splitbrain.results.run_result import StoredResult
 from splitbrain.results.runs import read_spec
 from splitbrain.results.store_index.entry import StoreEntry
 from splitbrain.results.store_index.links import LEADS_OUT, leads_out, resolve_inside
@@ -116,7 +116,7 @@ class _Checkers(msgspec.Struct, frozen=True):
 
 
 class _RunResult(msgspec.Struct):
-    """The part of a ``RunResult`` that lists show."""
+    """The part of a ``StoredResult`` that lists show."""
 
     verdict: str
     sentence: str = ""
@@ -187,7 +187,7 @@ def _settings_text(spec: TestSpec) -> str:
 
 def _result_fields(path: Path, spec: TestSpec) -> dict[str, Any]:
     result = _decode(path, _RunResult)
-    sentence = result.sentence or verdict_sentence(_decode(path, RunResult), spec=spec)
+    sentence = result.sentence or verdict_sentence(_decode(path, StoredResult), spec=spec)
     return {
         "verdict": result.verdict,
         "sentence": sentence,
