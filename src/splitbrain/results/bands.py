@@ -8,17 +8,18 @@ carried out (``faults.jsonl``).
 from __future__ import annotations
 
 import contextlib
+from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final, cast
 
 import msgspec
 
 from splitbrain.checkers.bands import Band, fault_bands, observations
-from splitbrain.contracts.spec import ScheduledFault
+from splitbrain.contracts.spec import LeftOut, ScheduledFault, TestSpec
 from splitbrain.history.history import History, Mispaired
 from splitbrain.history.op import NEMESIS, Op
 from splitbrain.results.run_result import TriedFault
-from splitbrain.results.text import and_list, key_text
+from splitbrain.results.text import and_list, key_text, plural
 
 
 class Application(msgspec.Struct, frozen=True, kw_only=True):
@@ -277,3 +278,27 @@ def first_success_ns(history: Iterable[Op], moments_ns: Sequence[int]) -> list[i
             while open_moments and moments_ns[open_moments[0]] <= invoked_ns:
                 success_ns[open_moments.pop(0)] = op.time_ns
     return success_ns
+
+
+def _name(left_out: LeftOut) -> str:
+    fault = left_out.fault.f.partition("-")[2]
+    return fault if left_out.lacks.startswith(fault) else f"{fault} ({left_out.lacks})"
+
+
+def left_out_counts(left_out: Iterable[LeftOut]) -> Mapping[str, int]:
+    """How many faults of each kind, such as ``{"loss": 2, "partition (one-way)": 1}``."""
+    return dict(sorted(Counter(map(_name, left_out)).items()))
+
+
+def left_out_lines(spec: TestSpec | None) -> list[str]:
+    """A line for each reason why faults were left out; none if none were."""
+    reasons: dict[str, list[LeftOut]] = {}
+    for fault in spec.left_out if spec is not None else ():
+        reasons.setdefault(fault.why, []).append(fault)
+    lines = []
+    for why, faults in reasons.items():
+        counts_text = ", ".join(
+            f"{name} {n}\u00d7" for name, n in left_out_counts(faults).items()
+        )
+        lines.append(f"{plural(len(faults), 'scheduled fault')} left out: {counts_text}: {why}")
+    return lines

@@ -34,7 +34,7 @@ from splitbrain.history.independent import may_be_tuples
 from splitbrain.history.op import NEMESIS
 from splitbrain.nemesis import described, schedulable
 from splitbrain.nemesis.rotation import OVERLAPPING, required_faults
-from splitbrain.results.left_out import left_out_counts
+from splitbrain.results.bands import left_out_counts
 from splitbrain.runner.catalog import Catalog, Parts
 from splitbrain.runner.limits import enforced
 

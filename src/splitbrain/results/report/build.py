@@ -13,7 +13,7 @@ import numpy as np
 
 from splitbrain.checkers.verdict import Result
 from splitbrain.results.anomalies import count_found
-from splitbrain.results.left_out import left_out_lines
+from splitbrain.results.bands import left_out_lines
 from splitbrain.results.report import cards, leaders, problems, tables
 from splitbrain.results.report.frame import OUTCOMES
 from splitbrain.results.report.page import Page, ReportData

@@ -21,8 +21,8 @@ from splitbrain.results.bands import (
     describe,
     describe_parameters,
     first_success_ns,
+    left_out_counts,
 )
-from splitbrain.results.left_out import left_out_counts
 from splitbrain.results.report.leaders import LeaderTerm
 from splitbrain.results.report.size_limits import NAME_MAX, abbreviate, cut, fit
 from splitbrain.results.report.strips import fault_names
