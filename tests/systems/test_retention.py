@@ -10,8 +10,8 @@ from click.testing import CliRunner
 
 from splitbrain.cli import main
 from splitbrain.contracts.spec import ScheduledFault, TestSpec
+from splitbrain.results.anomalies import uncaught_exceptions
 from splitbrain.results.runs import read_run
-from splitbrain.results.uncaught import uncaught_exceptions
 from splitbrain.runner import catalog
 from splitbrain.runner.memory_run import run_in_memory
 

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
+from splitbrain.checkers.unhandled import error_class, is_mistake
 from splitbrain.checkers.verdict import Anomaly, Result, sort_anomalies
+from splitbrain.contracts.testbed import UNCAUGHT
 from splitbrain.history.op import Op
 
 
@@ -80,3 +82,32 @@ def pick(history: Sequence[Op], indexes: Iterable[int]) -> dict[int, Op]:
     if missing_indexes:
         ops.update({op.index: op for op in history if op.index in missing_indexes})
     return {index: ops[index] for index in unique_indexes if index in ops}
+
+
+def uncaught_exceptions(
+    history: Iterable[Op], events: Iterable[Mapping[str, Any]]
+) -> list[str]:
+    """A line for each, the earliest first; errors of the network and of drivers are none.
+
+    >>> ops = [
+    ...     Op(time_ns=1, process=0, type="info", f="read", error="TimeoutError"),
+    ...     Op(time_ns=3, process=1, type="info", f="read", error="KeyError: 'value'"),
+    ... ]
+    >>> uncaught_exceptions(ops, [{"time_ns": 2, "kind": UNCAUGHT, "text": "IndexError in gc.round"}])
+    ['IndexError in gc.round', "KeyError: 'value' in the operation read"]
+    """
+    in_operations = [
+        (op.time_ns, f"{op.error} in the operation {op.f}")
+        for op in history
+        if op.error and is_mistake(error_class(op.error) or "")
+    ]
+    return [text for _, text in sorted([*in_operations, *background_exceptions(events)])]
+
+
+def background_exceptions(events: Iterable[Mapping[str, Any]]) -> list[tuple[int, str]]:
+    """Time and text of the exceptions outside of operations, which only a simulation records."""
+    return [
+        (event["time_ns"], str(event.get("text")))
+        for event in events
+        if event.get("kind") == UNCAUGHT and isinstance(event.get("time_ns"), int)
+    ]

@@ -29,6 +29,7 @@ from splitbrain.contracts.test import Test
 from splitbrain.env.signals import Signals
 from splitbrain.errors import BadOperation, CannotError, HarnessError
 from splitbrain.harness.driver import RunOutcome, run_test
+from splitbrain.results.anomalies import uncaught_exceptions
 from splitbrain.results.ci import ci_job
 from splitbrain.results.overview import with_overview
 from splitbrain.results.run_result import complete_result, with_tried_faults
@@ -40,7 +41,6 @@ from splitbrain.results.runs import (
     read_run,
     write_result,
 )
-from splitbrain.results.uncaught import uncaught_exceptions
 from splitbrain.results.verdict_text import verdict_sentence
 from splitbrain.runner.catalog import Catalog, Parts, resolve
 from splitbrain.runner.cause import cause_of

@@ -36,8 +36,8 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import error_with_origin
 from splitbrain.history.history import History
 from splitbrain.history.jsonl import read_history
+from splitbrain.results.anomalies import uncaught_exceptions
 from splitbrain.results.hunts import Cause, Shrunk
-from splitbrain.results.uncaught import uncaught_exceptions
 from splitbrain.results.verdict_text import verdict_sentence
 from splitbrain.runner.memory_run import run_in_memory
 from splitbrain.runner.run import Finished

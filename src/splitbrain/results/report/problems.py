@@ -23,13 +23,12 @@ import numpy as np
 from splitbrain.checkers.unhandled import MISTAKE
 from splitbrain.checkers.verdict import Result
 from splitbrain.history.op import Op
-from splitbrain.results.anomalies import Finding, leaves
+from splitbrain.results.anomalies import Finding, background_exceptions, leaves
 from splitbrain.results.bands import Application
 from splitbrain.results.report.frame import OK, OUTCOMES, Frame
 from splitbrain.results.report.page import Page
 from splitbrain.results.report.size_limits import cut
 from splitbrain.results.text import clock, count, plural
-from splitbrain.results.uncaught import background_exceptions
 from splitbrain.results.verdict_text import REASONS
 
 _CLASS = re.compile(r"^(?:no-client: )?([A-Za-z_][\w.]*\.)?[A-Z]\w*(?::|$)")
