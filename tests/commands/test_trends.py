@@ -10,8 +10,7 @@ from jsonschema import Draft202012Validator
 
 from splitbrain.checkers.verdict import Result
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.results.ci import CiJob
-from splitbrain.results.runs import create_run, write_result
+from splitbrain.results.runs import CiJob, create_run, write_result
 from splitbrain.results.schema import load
 
 

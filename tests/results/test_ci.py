@@ -7,8 +7,7 @@ from pathlib import Path
 import pytest
 
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.results.ci import CiJob, ci_job, read_ci_job
-from splitbrain.results.runs import create_run, read_run
+from splitbrain.results.runs import CiJob, ci_job, create_run, read_ci_job, read_run
 
 COMMIT = "9be01d7c44aa01929be01d7c44aa01929be01d7c"
 GITHUB = {

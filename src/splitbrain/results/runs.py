@@ -34,9 +34,60 @@ from splitbrain.errors import HostError, MalformedFile, NewerStore
 from splitbrain.history.history import History
 from splitbrain.history.jsonl import JsonlWriter, read_history
 from splitbrain.history.op import NEMESIS, Op
-from splitbrain.results.ci import FILE as CI_FILE
-from splitbrain.results.ci import CiJob, read_ci_job
 from splitbrain.results.run_result import StoredResult
+
+FILE = "ci.json"
+_COMMIT = re.compile(r"[0-9a-fA-F]{7,64}")
+_URL = re.compile(r"https?://[!-~]+")
+_TEXT_MAX = 1000
+
+
+class CiJob(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """The CI job that ran a test.  Text from outside: pages show it as text.
+
+    Attributes:
+        commit: of the tested code, in hexadecimal digits.
+        branch: or the tag.
+        url: of the job's page.
+    """
+
+    commit: str = ""
+    branch: str = ""
+    url: str = ""
+
+
+def ci_job(environment: Mapping[str, str]) -> CiJob | None:
+    """The job as GitHub Actions or GitLab describes it; None outside of CI.
+
+    A value that is no commit ID, or no URL, is ignored.
+    """
+
+    def text(*names: str) -> str:
+        value = next(filter(None, map(environment.get, names)), "")
+        # The environment may hold bytes that are not UTF-8.
+        return value.encode(errors="replace").decode()[:_TEXT_MAX]
+
+    commit, url = text("GITHUB_SHA", "CI_COMMIT_SHA"), text("CI_JOB_URL")
+    server, repository, run = map(
+        text, ("GITHUB_SERVER_URL", "GITHUB_REPOSITORY", "GITHUB_RUN_ID")
+    )
+    if server and repository and run:
+        url = f"{server}/{repository}/actions/runs/{run}"
+    job = CiJob(
+        commit=commit if _COMMIT.fullmatch(commit) else "",
+        branch=text("GITHUB_REF_NAME", "CI_COMMIT_REF_NAME"),
+        url=url if _URL.fullmatch(url) else "",
+    )
+    return job if job != CiJob() else None
+
+
+def read_ci_job(directory: Path) -> CiJob | None:
+    """The job that made a run directory; None if none did, or its file cannot be read."""
+    try:
+        return decode_record((directory / FILE).read_bytes(), CiJob)
+    except (OSError, msgspec.MsgspecError):
+        return None
+
 
 _TAIL_LINES = 40
 _TAIL_BYTES = 64 * 1024

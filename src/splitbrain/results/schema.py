@@ -30,7 +30,6 @@ from splitbrain.checkers.verdict import Anomaly, Result, Verdict
 from splitbrain.contracts.descriptions import describe
 from splitbrain.contracts.spec import LeftOut, ScheduledFault, ScriptedOperation, TestSpec
 from splitbrain.results.bands import Application
-from splitbrain.results.ci import CiJob
 from splitbrain.results.compare.record import (
     AnomalyDifference,
     ComparedRun,
@@ -53,6 +52,7 @@ from splitbrain.results.hunts import (
     Trial,
 )
 from splitbrain.results.run_result import StoredResult, TriedFault
+from splitbrain.results.runs import CiJob
 from splitbrain.results.sites import Calls, Lead, Region, Site
 from splitbrain.results.store_index.entry import StoreEntry
 from splitbrain.results.trends.output import SeriesOutput, TrendsOutput

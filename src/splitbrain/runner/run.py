@@ -30,13 +30,13 @@ from splitbrain.env.signals import Signals
 from splitbrain.errors import BadOperation, CannotError, HarnessError
 from splitbrain.harness.driver import RunOutcome, run_test
 from splitbrain.results.anomalies import uncaught_exceptions
-from splitbrain.results.ci import ci_job
 from splitbrain.results.overview import with_overview
 from splitbrain.results.run_result import complete_result, with_tried_faults
 from splitbrain.results.runs import (
     RunRecorder,
     StoredRun,
     at_work,
+    ci_job,
     create_run,
     read_run,
     write_result,

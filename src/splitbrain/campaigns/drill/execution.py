@@ -27,11 +27,10 @@ from splitbrain.campaigns.drill.verdicts import exit_code, run_status
 from splitbrain.campaigns.drill.worker_pool import WorkerPool
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import RequestError, SplitbrainError
-from splitbrain.results.ci import ci_job
 from splitbrain.results.drill.outputs import write_outputs
 from splitbrain.results.drill.record import DrillRecord
 from splitbrain.results.prune import Pruned, Retention, prune
-from splitbrain.results.runs import fresh_directory
+from splitbrain.results.runs import ci_job, fresh_directory
 from splitbrain.runner.judge import worst_exit
 from splitbrain.runner.run import Finished
 

@@ -37,10 +37,9 @@ from splitbrain.campaigns.drill.verdicts import (
     skipped_why,
 )
 from splitbrain.errors import SplitbrainError, tell_unforeseen
-from splitbrain.results.ci import CiJob
 from splitbrain.results.drill.outputs import record_json
 from splitbrain.results.drill.record import DrillRecord, RunRecord, ScenarioRecord, Status
-from splitbrain.results.runs import at_work, write_bytes
+from splitbrain.results.runs import CiJob, at_work, write_bytes
 
 
 class DrillSettings(msgspec.Struct, frozen=True, kw_only=True):

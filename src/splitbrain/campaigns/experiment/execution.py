@@ -20,7 +20,6 @@ from splitbrain.campaigns.drill.plan import Plan, Turn
 from splitbrain.campaigns.drill.runner import DrillSettings, run_drill
 from splitbrain.campaigns.drill.verdicts import exit_code
 from splitbrain.campaigns.experiment.form import Experiment
-from splitbrain.results.ci import ci_job
 from splitbrain.results.drill.outputs import record_json
 from splitbrain.results.drill.record import DrillRecord, RunRecord, ScenarioRecord
 from splitbrain.results.experiment.compare import Figures, judge, rank
@@ -32,7 +31,7 @@ from splitbrain.results.experiment.record import (
     ExperimentRecord,
     spread,
 )
-from splitbrain.results.runs import fresh_directory, read_run, write_bytes
+from splitbrain.results.runs import ci_job, fresh_directory, read_run, write_bytes
 from splitbrain.results.text import plural
 from splitbrain.runner.judge import worst_exit
 

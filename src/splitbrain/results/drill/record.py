@@ -19,7 +19,7 @@ from typing import Literal
 import msgspec
 
 from splitbrain.checkers.verdict import Verdict
-from splitbrain.results.ci import CiJob
+from splitbrain.results.runs import CiJob
 
 Expect = Literal["valid", "invalid", "unknown"]
 Status = Literal["passed", "failed", "unknown", "error", "skipped", "pending", "running"]

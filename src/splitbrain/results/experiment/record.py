@@ -8,10 +8,10 @@ from typing import Literal
 
 import msgspec
 
-from splitbrain.results.ci import CiJob
 from splitbrain.results.drill.record import RunRecord, Status
 from splitbrain.results.experiment.compare import Judged, Ranking
 from splitbrain.results.experiment.measurements import FIGURES
+from splitbrain.results.runs import CiJob
 
 EXPERIMENTS = "experiments"
 """The directory of experiments in a store, and of the bundled ones in the package."""
