@@ -21,6 +21,7 @@ import os
 import re
 import time
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
@@ -34,7 +35,8 @@ from splitbrain.errors import HostError, MalformedFile, NewerStore
 from splitbrain.history.history import History
 from splitbrain.history.jsonl import JsonlWriter, read_history
 from splitbrain.history.op import NEMESIS, Op
-from splitbrain.results.run_result import StoredResult
+from splitbrain.results.run_result import StoredResult, with_fields
+from splitbrain.results.verdict_text import verdict_sentence
 
 FILE = "ci.json"
 _COMMIT = re.compile(r"[0-9a-fA-F]{7,64}")
@@ -423,3 +425,15 @@ def _read_result(path: Path, notes: list[str]) -> StoredResult | None:
     except msgspec.MsgspecError as error:
         notes.append(f"{path} cannot be read and is passed over: {error}")
         return None
+
+
+def with_overview(result: Result, run: StoredRun) -> StoredResult:
+    """``result`` with the sentence and the figures of the run, as it is stored."""
+    from splitbrain.results.experiment.measurements import figures_of, measure  # loads numpy
+
+    figures: dict[str, float] = {}
+    # Malformed events of a plug-in must not cost the verdict.
+    with suppress(Exception):
+        figures = figures_of(measure(run.history, run.events))
+    sentence = verdict_sentence(result, run.history, run.spec, run.faults)
+    return with_fields(result, sentence=sentence, server=run.server, figures=figures)

@@ -31,13 +31,19 @@ from splitbrain.history.formats import Recorded
 from splitbrain.history.history import History
 from splitbrain.history.jepsen_store import find_test, latest_test
 from splitbrain.history.op import Op
-from splitbrain.results.overview import with_overview
 from splitbrain.results.run_result import (
     complete_result,
     tried_faults_of,
     with_tried_faults,
 )
-from splitbrain.results.runs import StoredRun, is_run, read_run, read_spec, write_result
+from splitbrain.results.runs import (
+    StoredRun,
+    is_run,
+    read_run,
+    read_spec,
+    with_overview,
+    write_result,
+)
 from splitbrain.results.verdict_text import verdict_sentence
 from splitbrain.runner.catalog import Catalog, parts_of
 from splitbrain.runner.check_options import (

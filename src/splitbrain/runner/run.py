@@ -30,7 +30,6 @@ from splitbrain.env.signals import Signals
 from splitbrain.errors import BadOperation, CannotError, HarnessError
 from splitbrain.harness.driver import RunOutcome, run_test
 from splitbrain.results.anomalies import uncaught_exceptions
-from splitbrain.results.overview import with_overview
 from splitbrain.results.run_result import complete_result, with_tried_faults
 from splitbrain.results.runs import (
     RunRecorder,
@@ -39,6 +38,7 @@ from splitbrain.results.runs import (
     ci_job,
     create_run,
     read_run,
+    with_overview,
     write_result,
 )
 from splitbrain.results.verdict_text import verdict_sentence
