@@ -14,8 +14,8 @@ from splitbrain.contracts.spec import FORMAT, ScheduledFault, TestSpec
 from splitbrain.errors import HostError, MalformedFile, NewerStore
 from splitbrain.history.op import Op
 from splitbrain.results import runs
-from splitbrain.results.run_result import StoredResult
 from splitbrain.results.runs import RunRecorder, create_run, is_run, read_run, write_result
+from splitbrain.results.sites import StoredResult
 
 SPEC = TestSpec(
     workload="register",

@@ -11,12 +11,13 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.history.history import History
 from splitbrain.history.op import NEMESIS, Op
 from splitbrain.results.report import ReportData, build_report
-from splitbrain.results.run_result import StoredResult, complete_result
 from splitbrain.results.runs import RunRecorder, create_run
 from splitbrain.results.sites import (
     Calls,
     Lead,
     Region,
+    StoredResult,
+    complete_result,
     regions_of,
     sites_of,
 )

@@ -18,8 +18,8 @@ from hypothesis import strategies as st
 
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.results.drill.record import DrillRecord, RunRecord, ScenarioRecord
-from splitbrain.results.run_result import StoredResult
 from splitbrain.results.runs import CiJob, at_work, create_run, write_result
+from splitbrain.results.sites import StoredResult
 from splitbrain.results.store_index import StoreEntry, StoreIndex, walk
 from splitbrain.results.store_index.query import BadQuery, parse
 from splitbrain.runner.catalog import builtin

@@ -51,9 +51,8 @@ from splitbrain.results.hunts import (
     Shrunk,
     Trial,
 )
-from splitbrain.results.run_result import StoredResult, TriedFault
 from splitbrain.results.runs import CiJob
-from splitbrain.results.sites import Calls, Lead, Region, Site
+from splitbrain.results.sites import Calls, Lead, Region, Site, StoredResult, TriedFault
 from splitbrain.results.store_index.entry import StoreEntry
 from splitbrain.results.trends.output import SeriesOutput, TrendsOutput
 from splitbrain.results.trends.shifts import Shift

@@ -31,11 +31,6 @@ from splitbrain.history.formats import Recorded
 from splitbrain.history.history import History
 from splitbrain.history.jepsen_store import find_test, latest_test
 from splitbrain.history.op import Op
-from splitbrain.results.run_result import (
-    complete_result,
-    tried_faults_of,
-    with_tried_faults,
-)
 from splitbrain.results.runs import (
     StoredRun,
     is_run,
@@ -43,6 +38,11 @@ from splitbrain.results.runs import (
     read_spec,
     with_overview,
     write_result,
+)
+from splitbrain.results.sites import (
+    complete_result,
+    tried_faults_of,
+    with_tried_faults,
 )
 from splitbrain.results.verdict_text import verdict_sentence
 from splitbrain.runner.catalog import Catalog, parts_of

@@ -30,7 +30,6 @@ from splitbrain.env.signals import Signals
 from splitbrain.errors import BadOperation, CannotError, HarnessError
 from splitbrain.harness.driver import RunOutcome, run_test
 from splitbrain.results.anomalies import uncaught_exceptions
-from splitbrain.results.run_result import complete_result, with_tried_faults
 from splitbrain.results.runs import (
     RunRecorder,
     StoredRun,
@@ -41,6 +40,7 @@ from splitbrain.results.runs import (
     with_overview,
     write_result,
 )
+from splitbrain.results.sites import complete_result, with_tried_faults
 from splitbrain.results.verdict_text import verdict_sentence
 from splitbrain.runner.catalog import Catalog, Parts, resolve
 from splitbrain.runner.cause import cause_of

@@ -20,9 +20,9 @@ from splitbrain.results.drill.cases import headline, is_in_shard, outcome
 from splitbrain.results.drill.record import DrillRecord
 from splitbrain.results.experiment.record import ExperimentRecord
 from splitbrain.results.hunts import Finding
-from splitbrain.results.run_result import StoredResult
 from splitbrain.results.runs import FILE as CI_FILE
 from splitbrain.results.runs import read_ci_job, read_spec
+from splitbrain.results.sites import StoredResult
 from splitbrain.results.store_index.entry import StoreEntry
 from splitbrain.results.store_index.links import LEADS_OUT, leads_out, resolve_inside
 from splitbrain.results.store_index.walk import Location
