@@ -15,7 +15,7 @@ from splitbrain.errors import HostError, MalformedFile, NewerStore
 from splitbrain.history.op import Op
 from splitbrain.results import runs
 from splitbrain.results.runs import RunRecorder, create_run, is_run, read_run, write_result
-from splitbrain.results.sites import StoredResult
+from splitbrain.results.stored_result import StoredResult
 
 SPEC = TestSpec(
     workload="register",

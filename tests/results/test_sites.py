@@ -12,7 +12,7 @@ from splitbrain.history.history import History
 from splitbrain.history.op import NEMESIS, Op
 from splitbrain.results.report import ReportData, build_report
 from splitbrain.results.runs import RunRecorder, create_run
-from splitbrain.results.sites import (
+from splitbrain.results.stored_result import (
     Calls,
     Lead,
     Region,

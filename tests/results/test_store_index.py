@@ -19,9 +19,9 @@ from hypothesis import strategies as st
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.results.drill.record import DrillRecord, RunRecord, ScenarioRecord
 from splitbrain.results.runs import CiJob, at_work, create_run, write_result
-from splitbrain.results.sites import StoredResult
 from splitbrain.results.store_index import StoreEntry, StoreIndex, walk
 from splitbrain.results.store_index.query import BadQuery, parse
+from splitbrain.results.stored_result import StoredResult
 from splitbrain.runner.catalog import builtin
 from splitbrain.runner.check import CheckOptions, check_path
 from splitbrain.runner.run import run_spec

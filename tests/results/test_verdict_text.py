@@ -21,7 +21,7 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.history.history import History
 from splitbrain.history.op import NEMESIS, Op
 from splitbrain.results.report import ReportData
-from splitbrain.results.sites import TriedFault, with_tried_faults
+from splitbrain.results.stored_result import TriedFault, with_tried_faults
 from splitbrain.results.verdict_text import verdict_sentence
 
 SECOND = 1_000_000_000

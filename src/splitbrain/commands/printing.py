@@ -27,7 +27,7 @@ from splitbrain.contracts.settings import SETTINGS, Setting
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import SplitbrainError, tell_unforeseen
 from splitbrain.results.bands import left_out_lines
-from splitbrain.results.sites import tried_faults_of
+from splitbrain.results.stored_result import tried_faults_of
 from splitbrain.results.text import plural, shorten, visible
 
 if TYPE_CHECKING:

@@ -18,7 +18,7 @@ from splitbrain.checkers.bands import Band, fault_bands, observations
 from splitbrain.contracts.spec import LeftOut, ScheduledFault, TestSpec
 from splitbrain.history.history import History, Mispaired
 from splitbrain.history.op import NEMESIS, Op
-from splitbrain.results.sites import TriedFault
+from splitbrain.results.stored_result import TriedFault
 from splitbrain.results.text import and_list, key_text, plural
 
 

@@ -35,7 +35,7 @@ from splitbrain.errors import HostError, MalformedFile, NewerStore
 from splitbrain.history.history import History
 from splitbrain.history.jsonl import JsonlWriter, read_history
 from splitbrain.history.op import NEMESIS, Op
-from splitbrain.results.sites import StoredResult, with_fields
+from splitbrain.results.stored_result import StoredResult, with_fields
 from splitbrain.results.verdict_text import verdict_sentence
 
 FILE = "ci.json"

@@ -25,7 +25,7 @@ from splitbrain.contracts.spec import ScheduledFault, TestSpec
 from splitbrain.history.op import NEMESIS, Op
 from splitbrain.results.anomalies import count_found, failing_operation, findings, leaves, pick
 from splitbrain.results.bands import Application, bands_of, describe
-from splitbrain.results.sites import tried_faults_of
+from splitbrain.results.stored_result import tried_faults_of
 from splitbrain.results.text import (
     and_list,
     clock,

@@ -39,7 +39,7 @@ from splitbrain.results.runs import (
     with_overview,
     write_result,
 )
-from splitbrain.results.sites import (
+from splitbrain.results.stored_result import (
     complete_result,
     tried_faults_of,
     with_tried_faults,

@@ -40,7 +40,7 @@ from splitbrain.results.runs import (
     with_overview,
     write_result,
 )
-from splitbrain.results.sites import complete_result, with_tried_faults
+from splitbrain.results.stored_result import complete_result, with_tried_faults
 from splitbrain.results.verdict_text import verdict_sentence
 from splitbrain.runner.catalog import Catalog, Parts, resolve
 from splitbrain.runner.cause import cause_of

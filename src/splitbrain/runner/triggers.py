@@ -28,7 +28,7 @@ from splitbrain.contracts.spec import ScheduledFault
 from splitbrain.results.anomalies import failing_operation, findings, pick
 from splitbrain.results.bands import Application, bands_of
 from splitbrain.results.runs import StoredRun
-from splitbrain.results.sites import TriedFault
+from splitbrain.results.stored_result import TriedFault
 from splitbrain.runner.catalog import Catalog
 from splitbrain.runner.memory_run import run_in_memory
 

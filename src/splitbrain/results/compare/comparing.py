@@ -25,7 +25,7 @@ from splitbrain.results.experiment.measurements import (
 from splitbrain.results.report.curves import step_of
 from splitbrain.results.report.page import abbreviate_band
 from splitbrain.results.runs import StoredRun
-from splitbrain.results.sites import tried_faults_of
+from splitbrain.results.stored_result import tried_faults_of
 from splitbrain.results.verdict_text import verdict_sentence
 
 _NO_VERDICT: Final = (

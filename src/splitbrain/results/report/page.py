@@ -27,7 +27,7 @@ from splitbrain.results.report.size_limits import (
     abbreviate_result,
     cut,
 )
-from splitbrain.results.sites import tried_faults_of
+from splitbrain.results.stored_result import tried_faults_of
 from splitbrain.results.text import kind_text
 from splitbrain.results.witness_text import with_witness_text
 

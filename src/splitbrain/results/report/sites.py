@@ -10,7 +10,7 @@ from splitbrain.contracts.topology import distance_ms, site_of
 from splitbrain.history.history import History
 from splitbrain.results.report.page import ReportData
 from splitbrain.results.report.size_limits import NAME_MAX, cut, fit
-from splitbrain.results.sites import Calls, Region, regions_of, sites_of
+from splitbrain.results.stored_result import Calls, Region, regions_of, sites_of
 from splitbrain.results.text import clock, span
 
 _FUNCTIONS_MAX = 6
