@@ -14,7 +14,7 @@ from splitbrain.checkers.verdict import INVALID, VALID
 from splitbrain.env.random import Random
 from splitbrain.history.history import History
 from splitbrain.history.op import Op
-from splitbrain.results.witness_text import witness_lines
+from splitbrain.results.verdict_text import witness_lines
 
 from .calls import UNLIMITED
 from .test_linearizable_engines import MODEL, REFERENCE_STEPS, histories

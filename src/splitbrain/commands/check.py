@@ -92,7 +92,7 @@ def _judge(path: Path, request: Request, start_s: float | None) -> PathReport:
     checked = check_path(path, request.options, _catalog(request.load), began=start_s)
     lines = [] if request.as_json else [f"{checked.path}: {checked.sentence}"]
     if request.options.witness and checked.result.verdict == VALID and not request.as_json:
-        from splitbrain.results.witness_text import witness_lines
+        from splitbrain.results.verdict_text import witness_lines
 
         lines += witness_lines(checked.result) or [
             "only what is checked as linearizable has an order"

@@ -14,12 +14,14 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 
 import msgspec
 
 from splitbrain.checkers.kind_order import NODE_CRASH
+from splitbrain.checkers.result_text import key_prefix
+from splitbrain.checkers.time_text import exact, shorten_times
 from splitbrain.checkers.verdict import Anomaly, Result
 from splitbrain.contracts.spec import ScheduledFault, TestSpec
 from splitbrain.history.op import NEMESIS, Op
@@ -330,3 +332,89 @@ def _undecided_text(result: Result) -> str:
     if reason_text and sentence and reason_text.lower() not in sentence.lower():
         return f"{reason_text}: {sentence}"
     return sentence or REASONS.get(reason or "", reason_text) or "no reason was given"
+
+
+KEYS_MAX: Final = 20
+UNSHORTENED_MAX: Final = 16
+"""An order of at most so many operations is shown completely."""
+END_LENGTH: Final = 3
+UNCERTAIN_MAX: Final = 5
+
+
+def with_witness_text(result: Result) -> Result:
+    """The result with its orders as lines of text."""
+    checkers = {name: with_witness_text(inner) for name, inner in result.checkers.items()}
+    stats = result.stats
+    if "witness" in stats:
+        stats = {**stats, "witness": _order_lines(stats["witness"], stats["keys"])}
+    return msgspec.structs.replace(result, stats=stats, checkers=checkers)
+
+
+def witness_lines(result: Result) -> list[str]:
+    """The orders that the checkers of a result found."""
+    results = map(with_witness_text, (result, *result.checkers.values()))
+    return [line for inner in results for line in inner.stats.get("witness", ())]
+
+
+def _order_lines(witnesses: Sequence[Mapping[str, Any]], keys: int) -> list[str]:
+    """An order for each key; first the keys that need operations of unknown outcome."""
+    lines: list[str] = []
+    for witness in sorted(witnesses, key=lambda witness: not witness["uncertain"])[:KEYS_MAX]:
+        order = key_prefix(witness["key"]) + _order_text(witness)
+        lines += shorten_times([order, *_uncertain_lines(witness["uncertain"])])
+    unlisted, unexplained = len(witnesses) - KEYS_MAX, keys - len(witnesses)
+    if unlisted > 0:
+        lines.append(
+            f"{plural(unlisted, 'more key')}: check --witness --json has the order of each"
+        )
+    if unexplained > 0:
+        lines.append(f"no order was found within the budget for {plural(unexplained, 'key')}")
+    return lines
+
+
+def _order_text(witness: Mapping[str, Any]) -> str:
+    order = witness["order"]
+    uncertain = {operation["op"] for operation in witness["uncertain"]}
+    shown_positions = set(range(len(order)))
+    if len(order) > UNSHORTENED_MAX:
+        uncertain_positions = [
+            position for position, (op, _) in enumerate(order) if op in uncertain
+        ]
+        shown_positions = {*range(END_LENGTH), *range(len(order) - END_LENGTH, len(order))}
+        for position in uncertain_positions[:UNCERTAIN_MAX]:
+            shown_positions |= {
+                max(position - 1, 0),
+                position,
+                min(position + 1, len(order) - 1),
+            }
+    steps: list[str] = []
+    last_position = -1
+    for position in sorted(shown_positions):
+        if position > last_position + 1:
+            steps.append(f"... {position - last_position - 1} more ...")
+        op, what = order[position]
+        steps.append(f"{what} (outcome unknown)" if op in uncertain else what)
+        last_position = position
+    return ", ".join(steps)
+
+
+def _uncertain_lines(operations: Sequence[Mapping[str, Any]]) -> Iterator[str]:
+    needed = [operation for operation in operations if operation["needed"]]
+    optional = [operation for operation in operations if not operation["needed"]]
+    if needed:
+        yield f"  valid only if {_operations_text(needed)} took effect"
+    if optional:
+        yield f"  {_operations_text(optional)} took effect in this order; another may do without"
+
+
+def _operations_text(operations: Sequence[Mapping[str, Any]]) -> str:
+    names = [_operation_text(operation) for operation in operations[:UNCERTAIN_MAX]]
+    unnamed = len(operations) - len(names)
+    return and_list([*names, f"{unnamed} more"] if unnamed else names)
+
+
+def _operation_text(operation: Mapping[str, Any]) -> str:
+    begin_ns, error = operation["begin_ns"], operation["error"]
+    when = f"event {operation['op']}" if begin_ns < 0 else exact(begin_ns)
+    error_text = f" ({error.partition(':')[0]})" if error else ""
+    return f"{operation['what']} by process {operation['process']} at {when}{error_text}"

@@ -29,7 +29,7 @@ from splitbrain.results.report.size_limits import (
 )
 from splitbrain.results.stored_result import tried_faults_of
 from splitbrain.results.text import kind_text
-from splitbrain.results.witness_text import with_witness_text
+from splitbrain.results.verdict_text import with_witness_text
 
 T = TypeVar("T")
 
