@@ -16,9 +16,8 @@ from splitbrain.cli import main
 from splitbrain.history.jsonl import JsonlWriter
 from splitbrain.history.op import NEMESIS, Op
 from splitbrain.results.compare import compare_runs, comparison_page
-from splitbrain.results.compare.chance import p_value
 from splitbrain.results.compare.fault_effects import QUIET
-from splitbrain.results.compare.figures import fault_kinds
+from splitbrain.results.compare.figures import fault_kinds, p_value
 from splitbrain.results.schema import load
 
 from .browser import Visit

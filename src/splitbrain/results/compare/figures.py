@@ -24,11 +24,43 @@ from math import comb
 from statistics import median
 from typing import Final, Literal
 
-from splitbrain.results.compare.chance import p_value
+import numpy as np
+
 from splitbrain.results.compare.fault_effects import FIGURES, QUIET, SEVERAL
 from splitbrain.results.compare.record import ComparedRun, FaultKind, FigureDifference
 from splitbrain.results.experiment.compare import ALIKE
 from splitbrain.results.experiment.record import spread
+
+_VALUES_MAX: Final = 30
+"""Of each run at most so many values are tested, evenly chosen: the effort grows with their cube."""
+
+
+def p_value(first: Sequence[float], second: Sequence[float]) -> float:
+    """The two-sided p-value: how often a random split of all values differs at least as much."""
+    first, second = _thin_out(first), _thin_out(second)
+    if not first or not second:
+        return 1.0
+    # Twice the mean rank, so that the ranks of equal values are integers, too.
+    ordered = np.sort([*first, *second])
+    bounds = [np.searchsorted(ordered, ordered, side=side) for side in ("left", "right")]
+    ranks = (bounds[0] + bounds[1] + 1).tolist()
+    rank_sum = int(
+        (np.searchsorted(ordered, first) + np.searchsorted(ordered, first, "right") + 1).sum()
+    )
+    # ways[n, s]: in how many ways n of the values can be chosen so that their ranks add up to s.
+    ways = np.zeros((len(first) + 1, sum(ranks) + 1))
+    ways[0, 0] = 1
+    for rank in ranks:
+        ways[1:, rank:] += ways[:-1, :-rank].copy()
+    sums = ways[-1] / ways[-1].sum()
+    return min(1.0, 2 * float(min(sums[: rank_sum + 1].sum(), sums[rank_sum:].sum())))
+
+
+def _thin_out(values: Sequence[float]) -> Sequence[float]:
+    if len(values) <= _VALUES_MAX:
+        return list(values)
+    return [values[len(values) * index // _VALUES_MAX] for index in range(_VALUES_MAX)]
+
 
 Effects = Mapping[str, Sequence[Mapping[str, float]]]
 """Kind of fault -> the figures of each fault."""
