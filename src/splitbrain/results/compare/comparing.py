@@ -20,7 +20,7 @@ from splitbrain.results.compare.record import (
     Comparison,
     SettingDifference,
 )
-from splitbrain.results.compare.summary import summary_of
+from splitbrain.results.compare.text import summary_of
 from splitbrain.results.experiment.measurements import (
     Measurements,
     curves_of,

@@ -15,8 +15,7 @@ import numpy as np
 
 from splitbrain.results.compare.fault_effects import FIGURES, QUIET
 from splitbrain.results.compare.record import ComparedRun, Comparison, FaultKind
-from splitbrain.results.compare.summary import RULE, amount_text
-from splitbrain.results.compare.text import anomaly_rows
+from splitbrain.results.compare.text import RULE, amount_text, anomaly_rows
 from splitbrain.results.experiment.measurements import FIGURES as WHOLE_FIGURES
 from splitbrain.results.experiment.outcome_text import amount_text as plain_amount
 from splitbrain.results.experiment.outcome_text import column_text
