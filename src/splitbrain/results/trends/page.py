@@ -11,7 +11,7 @@ from splitbrain.results.report.template import page_assets, resource, templates_
 from splitbrain.results.store_index.entry import StoreEntry
 from splitbrain.results.trends import words
 from splitbrain.results.trends.charts import WIDTH, chart_of, link
-from splitbrain.results.trends.series import Series, series_of
+from splitbrain.results.trends.shifts import Series, series_of
 from splitbrain.results.trends.verdicts import BAD, GOOD
 
 SERIES_MAX = 12
