@@ -11,7 +11,7 @@ import msgspec
 from splitbrain.commands.printing import JSON, STORE
 from splitbrain.errors import RequestError
 from splitbrain.results.store_index import StoreIndex
-from splitbrain.results.trends.shifts import Series, series_of
+from splitbrain.results.trends.series import Series, series_of
 
 _KINDS = ("run", "drill", "experiment")
 _NAMES_MAX = 20
@@ -43,7 +43,7 @@ def find_series(store: Path, name: str, *, system: str = "") -> list[Series]:
 
 
 if TYPE_CHECKING:
-    from splitbrain.results.trends.shifts import Series
+    from splitbrain.results.trends.series import Series
 
 
 @click.command()

@@ -16,7 +16,7 @@ from markupsafe import Markup, escape
 from splitbrain.results.report.strips import Label, grid, nice_step, number, svg_markup
 from splitbrain.results.store_index.entry import StoreEntry
 from splitbrain.results.text import visible
-from splitbrain.results.trends.shifts import BAD, GOOD, RUNS_MAX, Series, value_of
+from splitbrain.results.trends.series import BAD, GOOD, RUNS_MAX, Series, value_of
 from splitbrain.results.trends.words import SHORT, amount, run_text
 
 WIDTH = 1000.0

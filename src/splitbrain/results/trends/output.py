@@ -7,7 +7,7 @@ from collections.abc import Iterable
 import msgspec
 
 from splitbrain.results.store_index.entry import StoreEntry
-from splitbrain.results.trends.shifts import Series, Shift, Trouble
+from splitbrain.results.trends.series import Series, Shift, Trouble
 from splitbrain.results.trends.words import doubt_text, settings_text, verdict_text
 
 

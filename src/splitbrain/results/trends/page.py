@@ -11,7 +11,7 @@ from splitbrain.results.report.template import page_assets, resource, templates_
 from splitbrain.results.store_index.entry import StoreEntry
 from splitbrain.results.trends import words
 from splitbrain.results.trends.charts import WIDTH, chart_of, link
-from splitbrain.results.trends.shifts import BAD, GOOD, Series, series_of
+from splitbrain.results.trends.series import BAD, GOOD, Series, series_of
 
 SERIES_MAX = 12
 """How many series are shown, those that ran last."""

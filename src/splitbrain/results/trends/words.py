@@ -6,7 +6,7 @@ from collections.abc import Mapping
 
 from splitbrain.results.store_index.entry import StoreEntry
 from splitbrain.results.text import and_list, count, plural, span, utc_text
-from splitbrain.results.trends.shifts import GOOD, Series, Shift
+from splitbrain.results.trends.series import GOOD, Series, Shift
 
 FIGURES: Mapping[str, str] = {
     "rate": "successful operations per second",
