@@ -53,7 +53,7 @@ if TYPE_CHECKING:
 @JSON
 def trends(name: str, system: str, store: Path, as_json: bool) -> None:
     """Show since when runs of a name are bad, by which commit, and which figures moved."""
-    from splitbrain.results.trends.output import trends_output
+    from splitbrain.results.trends.words import trends_output
 
     all_series = find_series(store, name, system=system)
     if as_json:

@@ -54,8 +54,8 @@ from splitbrain.results.hunts import (
 from splitbrain.results.runs import CiJob
 from splitbrain.results.store_index.entry import StoreEntry
 from splitbrain.results.stored_result import Calls, Lead, Region, Site, StoredResult, TriedFault
-from splitbrain.results.trends.output import SeriesOutput, TrendsOutput
 from splitbrain.results.trends.series import Shift, Trouble
+from splitbrain.results.trends.words import SeriesOutput, TrendsOutput
 
 VerdictOrError = Verdict | Literal["error"]
 
