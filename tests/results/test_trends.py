@@ -8,7 +8,7 @@ import pytest
 from splitbrain.results.store_index.entry import StoreEntry
 from splitbrain.results.trends import trend_page
 from splitbrain.results.trends.series import series_of, shift_indexes, trouble_of
-from splitbrain.results.trends.words import doubt_text, verdict_text
+from splitbrain.results.trends.text import doubt_text, verdict_text
 
 DAY_S = 86_400.0
 VERDICTS = {"g": "valid", "b": "invalid", "?": "unknown"}

@@ -55,7 +55,7 @@ from splitbrain.results.runs import CiJob
 from splitbrain.results.store_index.entry import StoreEntry
 from splitbrain.results.stored_result import Calls, Lead, Region, Site, StoredResult, TriedFault
 from splitbrain.results.trends.series import Shift, Trouble
-from splitbrain.results.trends.words import SeriesOutput, TrendsOutput
+from splitbrain.results.trends.text import SeriesOutput, TrendsOutput
 
 VerdictOrError = Verdict | Literal["error"]
 

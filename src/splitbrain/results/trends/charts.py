@@ -17,7 +17,7 @@ from splitbrain.results.report.strips import Label, grid, nice_step, number, svg
 from splitbrain.results.store_index.entry import StoreEntry
 from splitbrain.results.text import visible
 from splitbrain.results.trends.series import BAD, GOOD, RUNS_MAX, Series, value_of
-from splitbrain.results.trends.words import SHORT, amount, run_text
+from splitbrain.results.trends.text import SHORT, amount, run_text
 
 WIDTH = 1000.0
 _VERDICTS_HEIGHT = 26

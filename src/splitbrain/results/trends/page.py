@@ -9,7 +9,7 @@ from collections.abc import Sequence
 
 from splitbrain.results.report.template import page_assets, resource, templates_of
 from splitbrain.results.store_index.entry import StoreEntry
-from splitbrain.results.trends import words
+from splitbrain.results.trends import text as words
 from splitbrain.results.trends.charts import WIDTH, chart_of, link
 from splitbrain.results.trends.series import BAD, GOOD, Series, series_of
 
