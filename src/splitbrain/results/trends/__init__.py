@@ -9,4 +9,4 @@
 The input is the entries of ``results.store_index``; no run directory is opened.
 """
 
-from splitbrain.results.trends.charts import trend_page
+from splitbrain.results.trends.page import trend_page
