@@ -33,7 +33,7 @@ from splitbrain.results.serve.pages import address, page, part, problem_page, qu
 from splitbrain.results.serve.store_files import StoreFiles, media_type
 from splitbrain.results.store_index.entry import StoreEntry
 from splitbrain.results.store_index.index import SearchPage, StoreIndex
-from splitbrain.results.store_index.links import check_run_links
+from splitbrain.results.store_index.walk import check_run_links
 from splitbrain.results.trends import trend_page
 
 _PAGES: Final = ("report.html", "index.html")

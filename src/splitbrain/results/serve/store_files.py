@@ -13,7 +13,7 @@ from typing import Final
 
 import msgspec
 
-from splitbrain.results.store_index.links import resolve_inside
+from splitbrain.results.store_index.walk import resolve_inside
 from splitbrain.results.text import count, utc_text
 
 _LISTED_MAX: Final = 2000

@@ -17,10 +17,9 @@ import splitbrain
 from splitbrain.errors import HostError
 from splitbrain.results.runs import is_at_work, write_bytes
 from splitbrain.results.store_index.entry import StoreEntry
-from splitbrain.results.store_index.links import leads_out
 from splitbrain.results.store_index.query import BadQuery, matches, parse, text_of
 from splitbrain.results.store_index.reading import read_entry
-from splitbrain.results.store_index.walk import Location, Walk
+from splitbrain.results.store_index.walk import Location, Walk, leads_out
 from splitbrain.substrates.wheels import cache_directory
 
 _UNUSED_S: Final = 90 * 86400

@@ -23,8 +23,7 @@ from splitbrain.results.hunts import Finding
 from splitbrain.results.runs import FILE as CI_FILE
 from splitbrain.results.runs import read_ci_job, read_spec
 from splitbrain.results.store_index.entry import StoreEntry
-from splitbrain.results.store_index.links import LEADS_OUT, leads_out, resolve_inside
-from splitbrain.results.store_index.walk import Location
+from splitbrain.results.store_index.walk import LEADS_OUT, Location, leads_out, resolve_inside
 from splitbrain.results.stored_result import StoredResult
 from splitbrain.results.text import plural
 from splitbrain.results.verdict_text import verdict_sentence
