@@ -5,7 +5,7 @@ from __future__ import annotations
 import numpy as np
 import pytest
 
-from splitbrain.results.store_index.reading import StoreEntry
+from splitbrain.results.store_index.entries import StoreEntry
 from splitbrain.results.trends import trend_page
 from splitbrain.results.trends.series import series_of, shift_indexes, trouble_of
 from splitbrain.results.trends.text import doubt_text, verdict_text

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from splitbrain.results.store_index.reading import StoreEntry
+from splitbrain.results.store_index.entries import StoreEntry
 from splitbrain.results.trends import trend_page
 
 from .browser import NEEDS_CHROMIUM, Visit

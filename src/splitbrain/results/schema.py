@@ -52,7 +52,7 @@ from splitbrain.results.hunts import (
     Trial,
 )
 from splitbrain.results.runs import CiJob
-from splitbrain.results.store_index.reading import StoreEntry
+from splitbrain.results.store_index.entries import StoreEntry
 from splitbrain.results.stored_result import Calls, Lead, Region, Site, StoredResult, TriedFault
 from splitbrain.results.trends.series import Shift, Trouble
 from splitbrain.results.trends.text import SeriesOutput, TrendsOutput

@@ -31,8 +31,8 @@ from splitbrain.results.serve.guards import Access, Guards
 from splitbrain.results.serve.live_run import LiveRuns
 from splitbrain.results.serve.pages import address, page, part, problem_page, query, ready_page
 from splitbrain.results.serve.store_files import StoreFiles, media_type
+from splitbrain.results.store_index.entries import StoreEntry
 from splitbrain.results.store_index.index import SearchPage, StoreIndex
-from splitbrain.results.store_index.reading import StoreEntry
 from splitbrain.results.store_index.walk import check_run_links
 from splitbrain.results.trends import trend_page
 

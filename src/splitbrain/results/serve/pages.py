@@ -15,7 +15,7 @@ from starlette.responses import HTMLResponse, Response
 from splitbrain.results.bands import describe
 from splitbrain.results.report.strips import fault_names
 from splitbrain.results.report.template import page_assets, resource, templates_of
-from splitbrain.results.store_index.reading import StoreEntry
+from splitbrain.results.store_index.entries import StoreEntry
 from splitbrain.results.text import clock, count, plural, span, utc_text
 
 _HERE: Final = "splitbrain.results.serve"

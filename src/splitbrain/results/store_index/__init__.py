@@ -6,5 +6,5 @@ for entry in index.search("system:etcd verdict:invalid").entries:
     print(entry.path, entry.sentence)
 """
 
+from splitbrain.results.store_index.entries import StoreEntry
 from splitbrain.results.store_index.index import SearchPage, StoreIndex
-from splitbrain.results.store_index.reading import StoreEntry

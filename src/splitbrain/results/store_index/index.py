@@ -16,8 +16,8 @@ import msgspec
 import splitbrain
 from splitbrain.errors import HostError
 from splitbrain.results.runs import is_at_work, write_bytes
+from splitbrain.results.store_index.entries import StoreEntry, read_entry
 from splitbrain.results.store_index.query import BadQuery, matches, parse, text_of
-from splitbrain.results.store_index.reading import StoreEntry, read_entry
 from splitbrain.results.store_index.walk import Location, Walk, leads_out
 from splitbrain.substrates.wheels import cache_directory
 

@@ -23,7 +23,7 @@ from typing import Final
 
 import msgspec
 
-from splitbrain.results.store_index.reading import StoreEntry
+from splitbrain.results.store_index.entries import StoreEntry
 from splitbrain.results.text import shorten, utc_text
 
 FIELDS: Final[Mapping[str, Callable[[StoreEntry], Iterable[str]]]] = {

@@ -15,7 +15,7 @@ from markupsafe import Markup, escape
 
 from splitbrain.results.report.strips import Label, grid, nice_step, number, svg_markup
 from splitbrain.results.report.template import page_assets, resource, templates_of
-from splitbrain.results.store_index.reading import StoreEntry
+from splitbrain.results.store_index.entries import StoreEntry
 from splitbrain.results.text import visible
 from splitbrain.results.trends import text as words
 from splitbrain.results.trends.series import BAD, GOOD, RUNS_MAX, Series, series_of, value_of

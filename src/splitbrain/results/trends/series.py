@@ -25,7 +25,7 @@ import msgspec
 import numpy as np
 import numpy.typing as npt
 
-from splitbrain.results.store_index.reading import StoreEntry
+from splitbrain.results.store_index.entries import StoreEntry
 
 GOOD, BAD = ("valid", "passed"), ("invalid", "failed")
 RECOVERY_RUNS = 5

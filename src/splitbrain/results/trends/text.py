@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping
 
 import msgspec
 
-from splitbrain.results.store_index.reading import StoreEntry
+from splitbrain.results.store_index.entries import StoreEntry
 from splitbrain.results.text import and_list, count, plural, span, utc_text
 from splitbrain.results.trends.series import GOOD, Series, Shift, Trouble
 
