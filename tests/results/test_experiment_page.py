@@ -6,9 +6,9 @@ import numpy as np
 import pytest
 
 from splitbrain.results.experiment.compare import Condition, judge, rank
-from splitbrain.results.experiment.measurements import Measurements, figures_of
 from splitbrain.results.experiment.page import page
 from splitbrain.results.experiment.record import ArmRecord, ExperimentRecord, spread
+from splitbrain.results.measurements import Measurements, figures_of
 
 from .browser import Visit
 

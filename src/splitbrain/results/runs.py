@@ -429,7 +429,7 @@ def _read_result(path: Path, notes: list[str]) -> StoredResult | None:
 
 def with_overview(result: Result, run: StoredRun) -> StoredResult:
     """``result`` with the sentence and the figures of the run, as it is stored."""
-    from splitbrain.results.experiment.measurements import figures_of, measure  # loads numpy
+    from splitbrain.results.measurements import figures_of, measure  # loads numpy
 
     figures: dict[str, float] = {}
     # Malformed events of a plug-in must not cost the verdict.

@@ -23,7 +23,6 @@ from splitbrain.campaigns.experiment.form import Experiment
 from splitbrain.results.drill.outputs import record_json
 from splitbrain.results.drill.record import DrillRecord, RunRecord, ScenarioRecord
 from splitbrain.results.experiment.compare import Figures, judge, rank
-from splitbrain.results.experiment.measurements import Measurements, figures_of, measure
 from splitbrain.results.experiment.page import page
 from splitbrain.results.experiment.record import (
     EXPERIMENTS,
@@ -31,6 +30,7 @@ from splitbrain.results.experiment.record import (
     ExperimentRecord,
     spread,
 )
+from splitbrain.results.measurements import Measurements, figures_of, measure
 from splitbrain.results.runs import ci_job, fresh_directory, read_run, write_bytes
 from splitbrain.results.text import plural
 from splitbrain.runner.judge import worst_exit

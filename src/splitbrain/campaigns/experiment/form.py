@@ -50,8 +50,8 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.toml_lines import TomlPath, line_of
 from splitbrain.errors import UnknownName
 from splitbrain.results.experiment.compare import Condition
-from splitbrain.results.experiment.measurements import FIGURES, GAUGE, figure_of
 from splitbrain.results.experiment.record import EXPERIMENTS
+from splitbrain.results.measurements import FIGURES, GAUGE, figure_of
 
 SEEDS = "1..5"
 """The seeds of a file that names none."""

@@ -21,7 +21,7 @@ from splitbrain.results.compare.record import (
     SettingDifference,
 )
 from splitbrain.results.compare.text import summary_of
-from splitbrain.results.experiment.measurements import (
+from splitbrain.results.measurements import (
     Measurements,
     curves_of,
     figures_of,

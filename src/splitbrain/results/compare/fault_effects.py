@@ -20,7 +20,7 @@ import numpy as np
 
 from splitbrain.checkers.bands import reaches_no_majority
 from splitbrain.results.bands import CONSEQUENCES, Application, cut_links
-from splitbrain.results.experiment.measurements import Figure, Ints, Measurements
+from splitbrain.results.measurements import Figure, Ints, Measurements
 from splitbrain.results.text import shorten
 
 QUIET: Final = "no fault"

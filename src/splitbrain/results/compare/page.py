@@ -16,9 +16,9 @@ import numpy as np
 from splitbrain.results.compare.fault_effects import FIGURES, QUIET
 from splitbrain.results.compare.record import ComparedRun, Comparison, FaultKind
 from splitbrain.results.compare.text import RULE, amount_text, anomaly_rows
-from splitbrain.results.experiment.measurements import FIGURES as WHOLE_FIGURES
 from splitbrain.results.experiment.outcome_text import amount_text as plain_amount
 from splitbrain.results.experiment.outcome_text import column_text
+from splitbrain.results.measurements import FIGURES as WHOLE_FIGURES
 from splitbrain.results.report.curves import HEIGHT, CurveCharts, line_class
 from splitbrain.results.report.embed import script_json
 from splitbrain.results.report.strips import Strip, fault_strip, ms, number, ticks_s

@@ -20,7 +20,7 @@ from typing import Annotated, Literal
 import msgspec
 from msgspec import Meta
 
-from splitbrain.results.experiment.measurements import figure_of
+from splitbrain.results.measurements import figure_of
 from splitbrain.results.text import count
 
 ALIKE = 0.05

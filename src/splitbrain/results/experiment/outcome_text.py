@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from splitbrain.results.experiment.measurements import BYTES, figure_of
 from splitbrain.results.experiment.record import ArmRecord, ExperimentRecord, Spread
+from splitbrain.results.measurements import BYTES, figure_of
 from splitbrain.results.text import plural, shorten, without_verdict
 
 _WORDS_MAX = 300

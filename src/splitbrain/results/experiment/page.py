@@ -16,12 +16,6 @@ from urllib.parse import quote
 import numpy as np
 
 from splitbrain.results.drill.cases import symbol
-from splitbrain.results.experiment.measurements import (
-    Floats,
-    Measurements,
-    curves_of,
-    figure_of,
-)
 from splitbrain.results.experiment.outcome_text import (
     amount_text,
     column_text,
@@ -30,6 +24,12 @@ from splitbrain.results.experiment.outcome_text import (
     ranking_text,
 )
 from splitbrain.results.experiment.record import ExperimentRecord
+from splitbrain.results.measurements import (
+    Floats,
+    Measurements,
+    curves_of,
+    figure_of,
+)
 from splitbrain.results.report.curves import HEIGHT, CurveCharts, line_class, step_of
 from splitbrain.results.report.embed import script_json
 from splitbrain.results.report.strips import ms, number, ticks_s

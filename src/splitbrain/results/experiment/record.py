@@ -10,7 +10,7 @@ import msgspec
 
 from splitbrain.results.drill.record import RunRecord, Status
 from splitbrain.results.experiment.compare import Judged, Ranking
-from splitbrain.results.experiment.measurements import FIGURES
+from splitbrain.results.measurements import FIGURES
 from splitbrain.results.runs import CiJob
 
 EXPERIMENTS = "experiments"
