@@ -16,9 +16,8 @@ from splitbrain.campaigns.experiment.form import read_experiment
 from splitbrain.cli import main
 from splitbrain.results.drill.record import RunRecord
 from splitbrain.results.experiment.claims import write_claims
-from splitbrain.results.experiment.compare import Judged
 from splitbrain.results.experiment.outcome_text import headline
-from splitbrain.results.experiment.record import ArmRecord, ExperimentRecord, Spread
+from splitbrain.results.experiment.record import ArmRecord, ExperimentRecord, Judged, Spread
 from splitbrain.results.schema import load
 
 EXPERIMENT = """\

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from splitbrain.history.history import History
 from splitbrain.history.op import NEMESIS, Op
-from splitbrain.results.experiment.compare import Condition, judge, rank
+from splitbrain.results.experiment.record import Condition, judge, rank
 from splitbrain.results.measurements import curves_of, figures_of, measure
 
 SECOND = 1_000_000_000

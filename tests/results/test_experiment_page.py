@@ -5,9 +5,15 @@ from __future__ import annotations
 import numpy as np
 import pytest
 
-from splitbrain.results.experiment.compare import Condition, judge, rank
 from splitbrain.results.experiment.page import page
-from splitbrain.results.experiment.record import ArmRecord, ExperimentRecord, spread
+from splitbrain.results.experiment.record import (
+    ArmRecord,
+    Condition,
+    ExperimentRecord,
+    judge,
+    rank,
+    spread,
+)
 from splitbrain.results.measurements import Measurements, figures_of
 
 from .browser import Visit

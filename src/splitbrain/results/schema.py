@@ -39,8 +39,13 @@ from splitbrain.results.compare.record import (
     SettingDifference,
 )
 from splitbrain.results.drill.record import DrillRecord, RunRecord, ScenarioRecord
-from splitbrain.results.experiment.compare import Judged, Ranking
-from splitbrain.results.experiment.record import ArmRecord, ExperimentRecord, Spread
+from splitbrain.results.experiment.record import (
+    ArmRecord,
+    ExperimentRecord,
+    Judged,
+    Ranking,
+    Spread,
+)
 from splitbrain.results.hunts import (
     Cause,
     Difference,

@@ -22,12 +22,14 @@ from splitbrain.campaigns.drill.verdicts import exit_code
 from splitbrain.campaigns.experiment.form import Experiment
 from splitbrain.results.drill.outputs import record_json
 from splitbrain.results.drill.record import DrillRecord, RunRecord, ScenarioRecord
-from splitbrain.results.experiment.compare import Figures, judge, rank
 from splitbrain.results.experiment.page import page
 from splitbrain.results.experiment.record import (
     EXPERIMENTS,
     ArmRecord,
     ExperimentRecord,
+    Figures,
+    judge,
+    rank,
     spread,
 )
 from splitbrain.results.measurements import Measurements, figures_of, measure

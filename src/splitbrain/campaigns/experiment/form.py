@@ -49,8 +49,7 @@ from splitbrain.contracts.settings import convert
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.toml_lines import TomlPath, line_of
 from splitbrain.errors import UnknownName
-from splitbrain.results.experiment.compare import Condition
-from splitbrain.results.experiment.record import EXPERIMENTS
+from splitbrain.results.experiment.record import EXPERIMENTS, Condition
 from splitbrain.results.measurements import FIGURES, GAUGE, figure_of
 
 SEEDS = "1..5"

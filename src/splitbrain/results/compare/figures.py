@@ -28,8 +28,7 @@ import numpy as np
 
 from splitbrain.results.compare.fault_effects import FIGURES, QUIET, SEVERAL
 from splitbrain.results.compare.record import ComparedRun, FaultKind, FigureDifference
-from splitbrain.results.experiment.compare import ALIKE
-from splitbrain.results.experiment.record import spread
+from splitbrain.results.experiment.record import ALIKE, spread
 
 _VALUES_MAX: Final = 30
 """Of each run at most so many values are tested, evenly chosen: the effort grows with their cube."""
