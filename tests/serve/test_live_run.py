@@ -13,8 +13,7 @@ from splitbrain.history.op import NEMESIS, Op
 from splitbrain.results.runs import at_work, create_run
 from splitbrain.results.serve.application import StoreViews, application
 from splitbrain.results.serve.guards import Access
-from splitbrain.results.serve.live_figures import LiveFigures
-from splitbrain.results.serve.live_run import LiveRun
+from splitbrain.results.serve.live_run import LiveFigures, LiveRun
 from splitbrain.results.store_index import StoreIndex
 
 
