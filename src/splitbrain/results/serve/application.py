@@ -33,9 +33,8 @@ from splitbrain.results.bands import describe
 from splitbrain.results.compare import compare_runs, comparison_page
 from splitbrain.results.report.strips import fault_names
 from splitbrain.results.report.template import page_assets, resource, templates_of
-from splitbrain.results.serve.guards import Access, Guards
+from splitbrain.results.serve.guards import Access, Guards, StoreFiles, media_type
 from splitbrain.results.serve.live_run import LiveRuns
-from splitbrain.results.serve.store_files import StoreFiles, media_type
 from splitbrain.results.store_index.entries import StoreEntry
 from splitbrain.results.store_index.index import SearchPage, StoreIndex
 from splitbrain.results.store_index.walk import check_run_links
