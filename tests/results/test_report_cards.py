@@ -19,7 +19,8 @@ from splitbrain.history.history import History
 from splitbrain.history.jsonl import read_history
 from splitbrain.history.op import NEMESIS, Op
 from splitbrain.results.logs import log_lines_around, started_wall_ns
-from splitbrain.results.report import ReportData, build_report, copies
+from splitbrain.results.report import ReportData, build_report
+from splitbrain.results.report import cards as copies
 from splitbrain.results.report.frame import frame_of
 from splitbrain.results.report.picture import points_of
 from splitbrain.results.report.states import reasoning_of
