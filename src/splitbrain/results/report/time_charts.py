@@ -10,12 +10,12 @@ from splitbrain.results.report import (
     clocks,
     embed,
     leaders,
-    leases,
     rate_charts,
     scatter,
     strips,
     timestamps,
 )
+from splitbrain.results.report import holders as leases
 from splitbrain.results.report.page import Page
 from splitbrain.results.report.size_limits import cut
 from splitbrain.results.text import visible
