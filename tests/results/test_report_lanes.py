@@ -10,7 +10,7 @@ from click.testing import CliRunner
 from splitbrain.cli import main
 from splitbrain.results.bands import bands_of
 from splitbrain.results.report import holders as leases
-from splitbrain.results.report import timestamps
+from splitbrain.results.report import holders as timestamps
 from splitbrain.results.report.holders import overlaps
 from splitbrain.results.report.leaders import LeaderTerm, leader_terms
 from splitbrain.results.runs import read_run

@@ -6,16 +6,9 @@ from collections.abc import Sequence
 from typing import Any
 
 from splitbrain.results.bands import describe
-from splitbrain.results.report import (
-    clocks,
-    embed,
-    leaders,
-    rate_charts,
-    scatter,
-    strips,
-    timestamps,
-)
+from splitbrain.results.report import clocks, embed, leaders, rate_charts, scatter, strips
 from splitbrain.results.report import holders as leases
+from splitbrain.results.report import holders as timestamps
 from splitbrain.results.report.page import Page
 from splitbrain.results.report.size_limits import cut
 from splitbrain.results.text import visible
