@@ -6,7 +6,8 @@ from collections.abc import Sequence
 from typing import Any
 
 from splitbrain.results.bands import describe
-from splitbrain.results.report import clocks, embed, leaders, rate_charts, scatter, strips
+from splitbrain.results.report import clocks, embed, rate_charts, scatter, strips
+from splitbrain.results.report import holders as leaders
 from splitbrain.results.report import holders as leases
 from splitbrain.results.report import holders as timestamps
 from splitbrain.results.report.page import Page
