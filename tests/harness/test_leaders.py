@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from splitbrain.harness import leaders
-from splitbrain.results.report.holders import leader_terms
+from splitbrain.results.report.roles import leader_terms
 
 
 def test_a_deposed_leader_that_believes_in_itself_keeps_its_term(

@@ -9,9 +9,9 @@ from click.testing import CliRunner
 
 from splitbrain.cli import main
 from splitbrain.results.bands import bands_of
-from splitbrain.results.report import holders as leases
-from splitbrain.results.report import holders as timestamps
-from splitbrain.results.report.holders import LeaderTerm, leader_terms, overlaps
+from splitbrain.results.report import roles as leases
+from splitbrain.results.report import roles as timestamps
+from splitbrain.results.report.roles import LeaderTerm, leader_terms, overlaps
 from splitbrain.results.runs import read_run
 
 MS = 10**6

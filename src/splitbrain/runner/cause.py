@@ -6,7 +6,7 @@ from splitbrain.checkers.verdict import Result
 from splitbrain.contracts.system import explanation_of
 from splitbrain.results.anomalies import findings, pick
 from splitbrain.results.bands import bands_of
-from splitbrain.results.report.holders import leader_terms
+from splitbrain.results.report.roles import leader_terms
 from splitbrain.results.runs import StoredRun
 from splitbrain.results.text import clock
 from splitbrain.runner.catalog import Parts

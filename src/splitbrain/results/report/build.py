@@ -15,7 +15,7 @@ from splitbrain.checkers.verdict import Result
 from splitbrain.results.anomalies import count_found
 from splitbrain.results.bands import left_out_lines
 from splitbrain.results.report import cards, problems, tables
-from splitbrain.results.report import holders as leaders
+from splitbrain.results.report import roles as leaders
 from splitbrain.results.report.frame import OUTCOMES
 from splitbrain.results.report.page import Page, ReportData
 from splitbrain.results.report.sites import sites_section

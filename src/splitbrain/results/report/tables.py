@@ -23,7 +23,7 @@ from splitbrain.results.bands import (
     first_success_ns,
     left_out_counts,
 )
-from splitbrain.results.report.holders import LeaderTerm
+from splitbrain.results.report.roles import LeaderTerm
 from splitbrain.results.report.size_limits import NAME_MAX, abbreviate, cut, fit
 from splitbrain.results.report.strips import fault_names
 from splitbrain.results.text import clock, count, key_text, span, value_text

@@ -7,9 +7,9 @@ from typing import Any
 
 from splitbrain.results.bands import describe
 from splitbrain.results.report import clocks, embed, rate_charts, scatter, strips
-from splitbrain.results.report import holders as leaders
-from splitbrain.results.report import holders as leases
-from splitbrain.results.report import holders as timestamps
+from splitbrain.results.report import roles as leaders
+from splitbrain.results.report import roles as leases
+from splitbrain.results.report import roles as timestamps
 from splitbrain.results.report.page import Page
 from splitbrain.results.report.size_limits import cut
 from splitbrain.results.text import visible
