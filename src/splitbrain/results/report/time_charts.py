@@ -6,7 +6,8 @@ from collections.abc import Sequence
 from typing import Any
 
 from splitbrain.results.bands import describe
-from splitbrain.results.report import clocks, embed, rate_charts, scatter, strips
+from splitbrain.results.report import clocks, embed, rate_charts, strips
+from splitbrain.results.report import rate_charts as scatter
 from splitbrain.results.report import roles as leaders
 from splitbrain.results.report import roles as leases
 from splitbrain.results.report import roles as timestamps
