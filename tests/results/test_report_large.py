@@ -22,7 +22,7 @@ from splitbrain.results.anomalies import findings
 from splitbrain.results.report import ReportData, build_report, embed, write_report
 from splitbrain.results.report.embed import choose, pack
 from splitbrain.results.report.frame import frame_of
-from splitbrain.results.report.rate_charts import latency_strips, timeline_strip
+from splitbrain.results.report.operation_charts import latency_strips, timeline_strip
 from splitbrain.results.report.size_limits import abbreviate, cut, size_of
 
 from .browser import Visit

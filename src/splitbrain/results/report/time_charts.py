@@ -6,8 +6,9 @@ from collections.abc import Sequence
 from typing import Any
 
 from splitbrain.results.bands import describe
-from splitbrain.results.report import clocks, embed, rate_charts, strips
-from splitbrain.results.report import rate_charts as scatter
+from splitbrain.results.report import clocks, embed, strips
+from splitbrain.results.report import operation_charts as rate_charts
+from splitbrain.results.report import operation_charts as scatter
 from splitbrain.results.report import roles as leaders
 from splitbrain.results.report import roles as leases
 from splitbrain.results.report import roles as timestamps

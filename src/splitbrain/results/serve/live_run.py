@@ -28,7 +28,7 @@ from splitbrain.history.history import UNPAIRED_EVENTS, renumbered
 from splitbrain.history.op import NEMESIS, Op
 from splitbrain.results.bands import Application, bands_of
 from splitbrain.results.report.frame import OUTCOMES
-from splitbrain.results.report.rate_charts import (
+from splitbrain.results.report.operation_charts import (
     PERCENTILES,
     completions_strip,
     quantiles_strip,
