@@ -18,7 +18,6 @@ from splitbrain.results.report import cards, problems, tables
 from splitbrain.results.report import roles as leaders
 from splitbrain.results.report.frame import OUTCOMES
 from splitbrain.results.report.page import Page, ReportData
-from splitbrain.results.report.sites import sites_section
 from splitbrain.results.report.size_limits import (
     CARDS_BUDGET,
     NAME_MAX,
@@ -30,6 +29,7 @@ from splitbrain.results.report.size_limits import (
     fit,
     last_lines,
 )
+from splitbrain.results.report.tables import sites_section
 from splitbrain.results.report.template import environment, page_assets, resource
 from splitbrain.results.report.time_charts import operations, time_charts
 from splitbrain.results.text import first_sentence, shorten_clauses, span
