@@ -17,7 +17,8 @@ import pytest
 from splitbrain.checkers.verdict import Anomaly, Result
 from splitbrain.history.history import History
 from splitbrain.history.op import NEMESIS, Op
-from splitbrain.results.report import ReportData, build, build_report, time_charts, write_report
+from splitbrain.results.report import ReportData, build, build_report, write_report
+from splitbrain.results.report import build as time_charts
 from splitbrain.results.report.frame import frame_of
 
 from .conftest import RUNS
