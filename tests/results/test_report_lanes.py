@@ -9,8 +9,7 @@ from click.testing import CliRunner
 
 from splitbrain.cli import main
 from splitbrain.results.bands import bands_of
-from splitbrain.results.report import roles as leases
-from splitbrain.results.report import roles as timestamps
+from splitbrain.results.report import roles
 from splitbrain.results.report.roles import LeaderTerm, leader_terms, overlaps
 from splitbrain.results.runs import read_run
 
@@ -41,7 +40,7 @@ def test_a_lease_ends_when_it_is_given_up_or_its_holder_leads_no_longer():
         event(1300, "n3", "lease", left_ms="long"),
     ]
     terms = [LeaderTerm(800 * MS, "n2", 4, 1100 * MS)]
-    lease_spans = leases.leases_of(events, terms)
+    lease_spans = roles.leases_of(events, terms)
     assert [(begin // MS, end // MS, node) for begin, end, node in lease_spans] == [
         (0, 500, "n1"),
         (900, 1100, "n2"),
@@ -56,12 +55,12 @@ def test_an_answer_to_an_old_question_is_not_given_at_once_with_the_successor():
         event(time_ms, "n2", "timestamp", ms=3000 + time_ms) for time_ms in (700, 900)
     ]
     late_reply = event(800, "n1", "timestamp", ms=410, waited_ms=390)
-    correct = timestamps.timestamps_of([*old_leader, *new_leader, late_reply])
-    assert overlaps(timestamps.issuers_of(correct)) == []
-    assert [mark.text for mark in timestamps.holder_events_of(correct, 10**9)] == ["+3.00 s"]
-    wrong = timestamps.timestamps_of([*old_leader, *new_leader, {**late_reply, "waited_ms": 0}])
-    assert overlaps(timestamps.issuers_of(wrong))
-    assert "back by 3.29 s" in [mark.text for mark in timestamps.holder_events_of(wrong, 10**9)]
+    correct = roles.timestamps_of([*old_leader, *new_leader, late_reply])
+    assert overlaps(roles.issuers_of(correct)) == []
+    assert [mark.text for mark in roles.holder_events_of(correct, 10**9)] == ["+3.00 s"]
+    wrong = roles.timestamps_of([*old_leader, *new_leader, {**late_reply, "waited_ms": 0}])
+    assert overlaps(roles.issuers_of(wrong))
+    assert "back by 3.29 s" in [mark.text for mark in roles.holder_events_of(wrong, 10**9)]
 
 
 @pytest.mark.parametrize(
@@ -77,8 +76,8 @@ def test_seeded_bugs_show(tmp_path: Path, arguments, seconds, two_leases, two_is
     CliRunner().invoke(main, ["run", *arguments.split(), *run_arguments.split()])
     run = read_run(tmp_path / "latest")
     terms = leader_terms(run.events, bands_of(run.history), run.history[-1].time_ns)
-    lease_spans = leases.leases_of(run.events, terms)
-    issuers = timestamps.issuers_of(timestamps.timestamps_of(run.events))
+    lease_spans = roles.leases_of(run.events, terms)
+    issuers = roles.issuers_of(roles.timestamps_of(run.events))
     assert bool(lease_spans) is ("lease-reads" in arguments)
     assert bool(issuers) is ("register" not in arguments)
     assert (bool(overlaps(lease_spans)), bool(overlaps(issuers))) == (two_leases, two_issuers)

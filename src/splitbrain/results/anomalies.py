@@ -1,4 +1,4 @@
-"""The anomalies of a composed result in one list, the most telling first, without duplicates."""
+"""What went wrong in a run: the anomalies of all checkers in one list, and uncaught exceptions."""
 
 from __future__ import annotations
 
@@ -87,7 +87,10 @@ def pick(history: Sequence[Op], indexes: Iterable[int]) -> dict[int, Op]:
 def uncaught_exceptions(
     history: Iterable[Op], events: Iterable[Mapping[str, Any]]
 ) -> list[str]:
-    """A line for each, the earliest first; errors of the network and of drivers are none.
+    """A line for each exception that is a bug of a client, fault or background task, earliest first.
+
+    Errors of the network and of database drivers are not listed.  After an uncaught exception the run
+    goes on with an unknown outcome or without a fault, so its verdict may still be valid.
 
     >>> ops = [
     ...     Op(time_ns=1, process=0, type="info", f="read", error="TimeoutError"),

@@ -280,14 +280,17 @@ def first_success_ns(history: Iterable[Op], moments_ns: Sequence[int]) -> list[i
     return success_ns
 
 
-def _name(left_out: LeftOut) -> str:
-    fault = left_out.fault.f.partition("-")[2]
-    return fault if left_out.lacks.startswith(fault) else f"{fault} ({left_out.lacks})"
+# --- scheduled faults that a run left out ---------------------------------------------------------
 
 
 def left_out_counts(left_out: Iterable[LeftOut]) -> Mapping[str, int]:
     """How many faults of each kind, such as ``{"loss": 2, "partition (one-way)": 1}``."""
-    return dict(sorted(Counter(map(_name, left_out)).items()))
+    return dict(sorted(Counter(map(_left_out_name, left_out)).items()))
+
+
+def _left_out_name(left_out: LeftOut) -> str:
+    fault = left_out.fault.f.partition("-")[2]
+    return fault if left_out.lacks.startswith(fault) else f"{fault} ({left_out.lacks})"
 
 
 def left_out_lines(spec: TestSpec | None) -> list[str]:

@@ -38,10 +38,16 @@ from splitbrain.history.op import NEMESIS, Op
 from splitbrain.results.stored_result import StoredResult, with_fields
 from splitbrain.results.verdict_text import verdict_sentence
 
-FILE = "ci.json"
+_TAIL_LINES = 40
+_TAIL_BYTES = 64 * 1024
+_STAMP = re.compile(r"(\d{8}T\d{6}\.\d{3})(-\d+)?")
+_LOCK_TRIES, _LOCK_WAIT_S = 500, 0.02
+"""A lock is held for milliseconds; if it takes ten seconds, its holder must be stuck."""
+
+CI_FILE = "ci.json"
 _COMMIT = re.compile(r"[0-9a-fA-F]{7,64}")
 _URL = re.compile(r"https?://[!-~]+")
-_TEXT_MAX = 1000
+_CI_TEXT_MAX = 1000
 
 
 class CiJob(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -61,13 +67,19 @@ class CiJob(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 def ci_job(environment: Mapping[str, str]) -> CiJob | None:
     """The job as GitHub Actions or GitLab describes it; None outside of CI.
 
-    A value that is no commit ID, or no URL, is ignored.
+    A malformed commit ID or URL is ignored.
+
+    >>> job = ci_job({"CI_COMMIT_SHA": "9be01d7c", "CI_COMMIT_REF_NAME": "main"})
+    >>> job.commit, job.branch, job.url
+    ('9be01d7c', 'main', '')
+    >>> ci_job({"HOME": "/root"}) is None
+    True
     """
 
     def text(*names: str) -> str:
         value = next(filter(None, map(environment.get, names)), "")
         # The environment may hold bytes that are not UTF-8.
-        return value.encode(errors="replace").decode()[:_TEXT_MAX]
+        return value.encode(errors="replace").decode()[:_CI_TEXT_MAX]
 
     commit, url = text("GITHUB_SHA", "CI_COMMIT_SHA"), text("CI_JOB_URL")
     server, repository, run = map(
@@ -81,21 +93,6 @@ def ci_job(environment: Mapping[str, str]) -> CiJob | None:
         url=url if _URL.fullmatch(url) else "",
     )
     return job if job != CiJob() else None
-
-
-def read_ci_job(directory: Path) -> CiJob | None:
-    """The job that made a run directory; None if none did, or its file cannot be read."""
-    try:
-        return decode_record((directory / FILE).read_bytes(), CiJob)
-    except (OSError, msgspec.MsgspecError):
-        return None
-
-
-_TAIL_LINES = 40
-_TAIL_BYTES = 64 * 1024
-_STAMP = re.compile(r"(\d{8}T\d{6}\.\d{3})(-\d+)?")
-_LOCK_TRIES, _LOCK_WAIT_S = 500, 0.02
-"""A lock is held for milliseconds; if it takes ten seconds, its holder must be stuck."""
 
 
 class StoredRun(msgspec.Struct, frozen=True, kw_only=True):
@@ -121,7 +118,11 @@ class StoredRun(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def server(self) -> str:
         """The name and version of the tested servers; empty if the run did not record them."""
-        texts = (event.get("text") for event in self.events if _is_server_event(event))
+        texts = (
+            event.get("text")
+            for event in self.events
+            if event.get("kind") == "server" and event.get("node") is None
+        )
         return str(next(texts, ""))
 
     @property
@@ -133,6 +134,9 @@ class StoredRun(msgspec.Struct, frozen=True, kw_only=True):
     def seconds(self) -> float:
         """The time of the last event, on the substrate's clock."""
         return self.history[-1].time_ns / 1e9 if len(self.history) else 0.0
+
+
+# --- writing --------------------------------------------------------------------------------------
 
 
 class RunRecorder:
@@ -262,6 +266,30 @@ def write_bytes(path: Path, data: bytes) -> None:
         raise HostError(f"cannot write {path}: {error.strerror}") from error
 
 
+def with_overview(result: Result, run: StoredRun) -> StoredResult:
+    """``result`` with the verdict sentence and the figures of the run.
+
+    Both need the whole history.  They are stored with the verdict so that listing runs is fast.
+    """
+    from splitbrain.results.measurements import figures_of, measure  # loads numpy
+
+    figures: dict[str, float] = {}
+    # Malformed events of a plug-in must not cost the verdict.
+    with suppress(Exception):
+        figures = figures_of(measure(run.history, run.events))
+    sentence = verdict_sentence(result, run.history, run.spec, run.faults)
+    return with_fields(result, sentence=sentence, server=run.server, figures=figures)
+
+
+def write_result(directory: Path, result: Result) -> None:
+    write_bytes(
+        directory / "result.json", msgspec.json.format(msgspec.json.encode(result)) + b"\n"
+    )
+
+
+# --- locks ----------------------------------------------------------------------------------------
+
+
 @contextlib.contextmanager
 def locked(directory: Path) -> Iterator[None]:
     """Hold a lock on a directory; this leaves no lock file behind.
@@ -320,18 +348,11 @@ def is_at_work(directory: Path) -> bool:
         os.close(handle)
 
 
-def write_result(directory: Path, result: Result) -> None:
-    write_bytes(
-        directory / "result.json", msgspec.json.format(msgspec.json.encode(result)) + b"\n"
-    )
+# --- reading --------------------------------------------------------------------------------------
 
 
 def is_run(path: Path) -> bool:
     return (path / "spec.json").is_file()
-
-
-def _is_server_event(event: Mapping[str, Any]) -> bool:
-    return event.get("kind") == "server" and event.get("node") is None
 
 
 def read_run(path: Path) -> StoredRun:
@@ -387,6 +408,14 @@ def read_spec(path: Path) -> TestSpec:
         raise MalformedFile(path, None, f"not a test's spec: {error}") from error
 
 
+def read_ci_job(directory: Path) -> CiJob | None:
+    """The job that made a run directory; None if none did, or its file cannot be read."""
+    try:
+        return decode_record((directory / CI_FILE).read_bytes(), CiJob)
+    except (OSError, msgspec.MsgspecError):
+        return None
+
+
 def _read_lines(path: Path, kind: Any, notes: list[str]) -> list[Any]:
     if not path.exists():
         return []
@@ -425,15 +454,3 @@ def _read_result(path: Path, notes: list[str]) -> StoredResult | None:
     except msgspec.MsgspecError as error:
         notes.append(f"{path} cannot be read and is passed over: {error}")
         return None
-
-
-def with_overview(result: Result, run: StoredRun) -> StoredResult:
-    """``result`` with the sentence and the figures of the run, as it is stored."""
-    from splitbrain.results.measurements import figures_of, measure  # loads numpy
-
-    figures: dict[str, float] = {}
-    # Malformed events of a plug-in must not cost the verdict.
-    with suppress(Exception):
-        figures = figures_of(measure(run.history, run.events))
-    sentence = verdict_sentence(result, run.history, run.spec, run.faults)
-    return with_fields(result, sentence=sentence, server=run.server, figures=figures)

@@ -8,6 +8,13 @@ anomaly came all the same, the fault is listed as *in force*, which claims no ca
 
 The sentence is a pure function of result, history and faults.  It repeats the verdict that it was
 given, and cannot change it.
+
+A valid verdict can also list its witness: the order of operations that explains each key's results.
+
+    key "x": write 1, write 4 (outcome unknown), read 4, ... 312 more ..., read 9
+      valid only if write 4 by process 3 at 1.204 s (timeout) took effect
+
+A long order is shortened to both ends and the neighbours of operations with an unknown outcome.
 """
 
 from __future__ import annotations
@@ -60,7 +67,7 @@ REASONS = {
     "no-effect": "a requested fault had no confirmed effect",
     "no-progress": "not all clients succeeded again after the last heal",
     "no-answer": "a client neither answered nor gave up",
-    "not-recovered": "a region did not recover after the last heal",
+    "not-recovered": "the replicas did not recover after the last heal",
     "unread": "the final reads did not cover all acknowledged writes",
     "order": "indexes and times disagree on the order of events",
     "refused": "too few operations were answered while no fault was active",
@@ -332,6 +339,9 @@ def _undecided_text(result: Result) -> str:
     if reason_text and sentence and reason_text.lower() not in sentence.lower():
         return f"{reason_text}: {sentence}"
     return sentence or REASONS.get(reason or "", reason_text) or "no reason was given"
+
+
+# --- witnesses ------------------------------------------------------------------------------------
 
 
 KEYS_MAX: Final = 20

@@ -5,7 +5,7 @@
     comparison_page(comparison)         one offline HTML page
 
 ``comparing`` makes the ``Comparison``; the terminal's ``text``, ``--json`` and the ``page`` show it.
-``fault_effects`` measures what clients saw under each fault, and ``chance`` tests whether chance can
+``fault_effects`` measures what clients saw under each fault, and ``figures`` tests whether chance can
 explain a difference.
 """
 

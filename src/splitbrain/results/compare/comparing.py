@@ -36,111 +36,6 @@ from splitbrain.results.stored_result import tried_faults_of
 from splitbrain.results.text import first_sentence, key_text, plural, shorten, shorten_clauses
 from splitbrain.results.verdict_text import EXPLANATION_MAX, verdict_sentence
 
-_VALUE_MAX: Final = 200
-_COUNTED_NOUNS: Final = {"schedule": "fault", "operations": "operation", "left out": "fault"}
-"""Settings of which only the length is shown, with the noun that is counted."""
-_IMPLIED_SETTINGS: Final = frozenset({"format", "timestamps", "vocabulary"})
-"""Settings that follow from others."""
-
-
-def setting_differences(first: StoredRun, second: StoredRun) -> tuple[SettingDifference, ...]:
-    """The differences: settings, options, then what the system reported about itself."""
-    first_settings, second_settings = _settings(first), _settings(second)
-    if first.server and second.server:
-        first_settings = {**first_settings, "server": first.server}
-        second_settings = {**second_settings, "server": second.server}
-    if first.spec.system == second.spec.system:
-        first_settings, second_settings = (
-            {**first_settings, **_reported(first)},
-            {**second_settings, **_reported(second)},
-        )
-    return tuple(
-        _difference(name, first_settings.get(name), second_settings.get(name))
-        for name in dict.fromkeys([*first_settings, *second_settings])
-        if first_settings.get(name) != second_settings.get(name)
-    )
-
-
-def _settings(run: StoredRun) -> Mapping[str, Any]:
-    """The settings, by the names that reports have for them."""
-    settings = msgspec.structs.asdict(run.spec)
-    options = settings.pop("options")
-    return {
-        **{
-            label(name): value
-            for name, value in settings.items()
-            if name not in _IMPLIED_SETTINGS
-        },
-        **{f"option {key_text(name)}": options[name] for name in sorted(options)},
-        **({"commit": run.ci.commit, "branch": run.ci.branch} if run.ci is not None else {}),
-    }
-
-
-def _reported(run: StoredRun) -> Mapping[str, Any]:
-    """Versions and settings that the servers reported when the test began."""
-    events = (event.get("values") for event in run.events if event.get("kind") == "settings")
-    values = next((reported for reported in events if isinstance(reported, Mapping)), {})
-    return {f"{run.spec.system}: {key_text(name)}": values[name] for name in sorted(values)}
-
-
-def _difference(name: str, first_value: Any, second_value: Any) -> SettingDifference:
-    first, second = _value_text(name, first_value), _value_text(name, second_value)
-    if first == second and second is not None:
-        second += " (others)"
-    return SettingDifference(name=name, first=first, second=second)
-
-
-def _value_text(name: str, value: Any) -> str | None:
-    if value is None:
-        return None
-    if name in _COUNTED_NOUNS:
-        return plural(len(value), _COUNTED_NOUNS[name])
-    if isinstance(value, list | tuple):
-        value = ", ".join(map(key_text, value))
-    return shorten(key_text(value), _VALUE_MAX) or "none"
-
-
-_KEY_MAX: Final = 200
-
-
-def anomaly_differences(first: StoredRun, second: StoredRun) -> tuple[AnomalyDifference, ...]:
-    """Kinds of anomalies of which the runs have different numbers, or on different keys."""
-    kinds = [_by_kind(run) for run in (first, second)]
-    differences = []
-    for kind in dict.fromkeys([*kinds[0], *kinds[1]]):
-        first_anomalies, second_anomalies = (by_kind.get(kind, []) for by_kind in kinds)
-        first_keys, second_keys = _keys(first_anomalies), _keys(second_anomalies)
-        difference = AnomalyDifference(
-            kind=kind,
-            first=len(first_anomalies),
-            second=len(second_anomalies),
-            only_first=tuple(key for key in first_keys if key not in second_keys),
-            only_second=tuple(key for key in second_keys if key not in first_keys),
-            example=shorten_clauses(
-                first_sentence((first_anomalies or second_anomalies)[0].explanation),
-                EXPLANATION_MAX,
-            ),
-        )
-        if difference.first != difference.second or first_keys.keys() != second_keys.keys():
-            differences.append(difference)
-    return tuple(differences)
-
-
-def _by_kind(run: StoredRun) -> Mapping[str, list[Anomaly]]:
-    kinds: dict[str, list[Anomaly]] = {}
-    for finding in findings(run.result) if run.result is not None else ():
-        kinds.setdefault(finding.anomaly.kind, []).append(finding.anomaly)
-    return kinds
-
-
-def _keys(anomalies: Sequence[Anomaly]) -> Mapping[str, None]:
-    return dict.fromkeys(
-        shorten(key_text(anomaly.key), _KEY_MAX)
-        for anomaly in anomalies
-        if anomaly.key is not None
-    )
-
-
 _NO_VERDICT: Final = (
     "No verdict was written: the run still goes on, or was killed; splitbrain check judges it."
 )
@@ -231,4 +126,115 @@ def _faults(run: StoredRun) -> tuple[Application, ...]:
             end_ns=since_main(band.end_ns),
         )
         for band in bands_of(run.history, run.faults, tried_faults_of(run.result))
+    )
+
+
+# --- settings, options and versions ---------------------------------------------------------------
+
+
+_VALUE_MAX: Final = 200
+_COUNTED_NOUNS: Final = {"schedule": "fault", "operations": "operation", "left out": "fault"}
+"""Settings of which only the length is shown, with the noun that is counted."""
+_IMPLIED_SETTINGS: Final = frozenset({"format", "timestamps", "vocabulary"})
+"""Settings that follow from others."""
+
+
+def setting_differences(first: StoredRun, second: StoredRun) -> tuple[SettingDifference, ...]:
+    """The differences: settings, options, then what the system reported about itself."""
+    first_settings, second_settings = _settings(first), _settings(second)
+    if first.server and second.server:
+        first_settings = {**first_settings, "server": first.server}
+        second_settings = {**second_settings, "server": second.server}
+    if first.spec.system == second.spec.system:
+        first_settings, second_settings = (
+            {**first_settings, **_reported(first)},
+            {**second_settings, **_reported(second)},
+        )
+    return tuple(
+        _difference(name, first_settings.get(name), second_settings.get(name))
+        for name in dict.fromkeys([*first_settings, *second_settings])
+        if first_settings.get(name) != second_settings.get(name)
+    )
+
+
+def _settings(run: StoredRun) -> Mapping[str, Any]:
+    """The settings, by the names that reports have for them."""
+    settings = msgspec.structs.asdict(run.spec)
+    options = settings.pop("options")
+    return {
+        **{
+            label(name): value
+            for name, value in settings.items()
+            if name not in _IMPLIED_SETTINGS
+        },
+        **{f"option {key_text(name)}": options[name] for name in sorted(options)},
+        **({"commit": run.ci.commit, "branch": run.ci.branch} if run.ci is not None else {}),
+    }
+
+
+def _reported(run: StoredRun) -> Mapping[str, Any]:
+    """Versions and settings that the servers reported when the test began."""
+    events = (event.get("values") for event in run.events if event.get("kind") == "settings")
+    values = next((reported for reported in events if isinstance(reported, Mapping)), {})
+    return {f"{run.spec.system}: {key_text(name)}": values[name] for name in sorted(values)}
+
+
+def _difference(name: str, first_value: Any, second_value: Any) -> SettingDifference:
+    first, second = _value_text(name, first_value), _value_text(name, second_value)
+    if first == second and second is not None:
+        second += " (others)"
+    return SettingDifference(name=name, first=first, second=second)
+
+
+def _value_text(name: str, value: Any) -> str | None:
+    if value is None:
+        return None
+    if name in _COUNTED_NOUNS:
+        return plural(len(value), _COUNTED_NOUNS[name])
+    if isinstance(value, list | tuple):
+        value = ", ".join(map(key_text, value))
+    return shorten(key_text(value), _VALUE_MAX) or "none"
+
+
+# --- anomalies ------------------------------------------------------------------------------------
+
+
+_KEY_MAX: Final = 200
+
+
+def anomaly_differences(first: StoredRun, second: StoredRun) -> tuple[AnomalyDifference, ...]:
+    """Kinds of anomalies of which the runs have different numbers, or on different keys."""
+    kinds = [_by_kind(run) for run in (first, second)]
+    differences = []
+    for kind in dict.fromkeys([*kinds[0], *kinds[1]]):
+        first_anomalies, second_anomalies = (by_kind.get(kind, []) for by_kind in kinds)
+        first_keys, second_keys = _keys(first_anomalies), _keys(second_anomalies)
+        difference = AnomalyDifference(
+            kind=kind,
+            first=len(first_anomalies),
+            second=len(second_anomalies),
+            only_first=tuple(key for key in first_keys if key not in second_keys),
+            only_second=tuple(key for key in second_keys if key not in first_keys),
+            example=shorten_clauses(
+                first_sentence((first_anomalies or second_anomalies)[0].explanation),
+                EXPLANATION_MAX,
+            ),
+        )
+        if difference.first != difference.second or first_keys.keys() != second_keys.keys():
+            differences.append(difference)
+    return tuple(differences)
+
+
+def _by_kind(run: StoredRun) -> Mapping[str, list[Anomaly]]:
+    kinds: dict[str, list[Anomaly]] = {}
+    for finding in findings(run.result) if run.result is not None else ():
+        kinds.setdefault(finding.anomaly.kind, []).append(finding.anomaly)
+    return kinds
+
+
+def _keys(anomalies: Sequence[Anomaly]) -> Mapping[str, None]:
+    return dict.fromkeys(
+        shorten(key_text(anomaly.key), _KEY_MAX)
+        for anomaly in anomalies
+        if anomaly.key is not None
     )

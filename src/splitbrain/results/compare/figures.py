@@ -30,37 +30,6 @@ from splitbrain.results.compare.fault_effects import FIGURES, QUIET, SEVERAL
 from splitbrain.results.compare.record import ComparedRun, FaultKind, FigureDifference
 from splitbrain.results.experiment.record import ALIKE, spread
 
-_VALUES_MAX: Final = 30
-"""Of each run at most so many values are tested, evenly chosen: the effort grows with their cube."""
-
-
-def p_value(first: Sequence[float], second: Sequence[float]) -> float:
-    """The two-sided p-value: how often a random split of all values differs at least as much."""
-    first, second = _thin_out(first), _thin_out(second)
-    if not first or not second:
-        return 1.0
-    # Twice the mean rank, so that the ranks of equal values are integers, too.
-    ordered = np.sort([*first, *second])
-    bounds = [np.searchsorted(ordered, ordered, side=side) for side in ("left", "right")]
-    ranks = (bounds[0] + bounds[1] + 1).tolist()
-    rank_sum = int(
-        (np.searchsorted(ordered, first) + np.searchsorted(ordered, first, "right") + 1).sum()
-    )
-    # ways[n, s]: in how many ways n of the values can be chosen so that their ranks add up to s.
-    ways = np.zeros((len(first) + 1, sum(ranks) + 1))
-    ways[0, 0] = 1
-    for rank in ranks:
-        ways[1:, rank:] += ways[:-1, :-rank].copy()
-    sums = ways[-1] / ways[-1].sum()
-    return min(1.0, 2 * float(min(sums[: rank_sum + 1].sum(), sums[rank_sum:].sum())))
-
-
-def _thin_out(values: Sequence[float]) -> Sequence[float]:
-    if len(values) <= _VALUES_MAX:
-        return list(values)
-    return [values[len(values) * index // _VALUES_MAX] for index in range(_VALUES_MAX)]
-
-
 Effects = Mapping[str, Sequence[Mapping[str, float]]]
 """Kind of fault -> the figures of each fault."""
 Pair = tuple[Sequence[float], Sequence[float]]
@@ -76,6 +45,9 @@ _RELATIVE_FACTOR: Final = 1.25
 """Figures relative to the baseline must differ by this factor, because the baseline is inexact."""
 _OUTAGE_DIFFERENCE_MIN_S: Final = 0.1
 """A smaller difference between outages is irrelevant."""
+
+_VALUES_MAX: Final = 30
+"""Of each run at most so many values are tested, evenly chosen: the effort grows with their cube."""
 
 
 def confounder_of(first: ComparedRun, second: ComparedRun) -> Confounder:
@@ -197,3 +169,44 @@ def _relative_to_baseline(
 
 def _values(run: Effects, kind: str, name: str) -> list[float]:
     return [figures[name] for figures in run.get(kind, ()) if name in figures]
+
+
+def p_value(first: Sequence[float], second: Sequence[float]) -> float:
+    """The two-sided p-value: how often a random split of all values differs at least as much.
+
+    Operations under one fault wait for the same election, so they are not independent.  Each value
+    therefore stands for a whole fault, or a whole stretch without one.  This is the rank-sum test
+    (Frank Wilcoxon, "Individual comparisons by ranking methods", Biometrics Bulletin 1, 1945), in
+    which an outlier counts no more than any other value.  It is exact here, even with equal values.  A
+    few values can never be significant:
+
+    >>> p_value([1.2, 1.1, 1.3], [0.4, 0.5, 0.3])
+    0.1
+    >>> round(p_value([1.2, 1.1, 1.3, 1.4, 1.2], [0.4, 0.5, 0.3, 0.4, 0.4]), 4)
+    0.0079
+    >>> p_value([1.0, 2.0], [1.0, 2.0])
+    1.0
+    """
+    first, second = _thin_out(first), _thin_out(second)
+    if not first or not second:
+        return 1.0
+    # Twice the mean rank, so that the ranks of equal values are integers, too.
+    ordered = np.sort([*first, *second])
+    bounds = [np.searchsorted(ordered, ordered, side=side) for side in ("left", "right")]
+    ranks = (bounds[0] + bounds[1] + 1).tolist()
+    rank_sum = int(
+        (np.searchsorted(ordered, first) + np.searchsorted(ordered, first, "right") + 1).sum()
+    )
+    # ways[n, s]: in how many ways n of the values can be chosen so that their ranks add up to s.
+    ways = np.zeros((len(first) + 1, sum(ranks) + 1))
+    ways[0, 0] = 1
+    for rank in ranks:
+        ways[1:, rank:] += ways[:-1, :-rank].copy()
+    sums = ways[-1] / ways[-1].sum()
+    return min(1.0, 2 * float(min(sums[: rank_sum + 1].sum(), sums[rank_sum:].sum())))
+
+
+def _thin_out(values: Sequence[float]) -> Sequence[float]:
+    if len(values) <= _VALUES_MAX:
+        return list(values)
+    return [values[len(values) * index // _VALUES_MAX] for index in range(_VALUES_MAX)]

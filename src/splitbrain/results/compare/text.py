@@ -1,4 +1,10 @@
-"""A comparison for the terminal: the summary, then tables with the details."""
+"""A comparison as text: a summary in sentences, and tables for the terminal.
+
+The summary has the verdicts first, then the figures that differ by more than chance, the largest
+difference first.  A run often has too few faults of a kind to exclude chance.  If all values of one run
+are far from those of the other, the difference is still reported, with the remark that it may be
+chance.
+"""
 
 from __future__ import annotations
 
@@ -152,6 +158,9 @@ def amount_text(figure: str, value: float) -> str:
     if unit == "/s":
         return f"{number_text(value)}/s"
     return span(value * {"ms": 1e6, "s": 1e9}[unit])
+
+
+# --- the terminal ---------------------------------------------------------------------------------
 
 
 Row = Sequence[str]

@@ -1,1 +1,1 @@
-"""The outputs of an experiment: figures of its runs, conclusions from them, and its page."""
+"""The outputs of an experiment: its record, its outcome as text, its page, and the page of claims."""

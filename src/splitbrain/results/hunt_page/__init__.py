@@ -1,4 +1,4 @@
-"""The page of a directory of hunts: its findings, and the places that were reached or not.
+"""The page of a directory of hunts: its findings, and the coverage points that were reached or missed.
 
 It needs no script and loads nothing.
 """

@@ -3,9 +3,9 @@
     html = build_report(ReportData(result=result, history=history, spec=spec))
     write_report(path, data)
 
-``frame`` pairs invocations with completions.  ``time_charts`` collects the charts that share one time
-axis; ``strips`` draws them.  ``cards`` explain anomalies by possible ``states``, a ``picture``, the
-``versions`` of a key, ``advice`` and ``copies``.  ``tables`` and ``problems`` have the other
+``frame`` pairs invocations with completions.  ``operation_charts``, ``roles`` and ``clocks`` draw the
+charts, as ``strips`` on one time axis.  ``cards`` explain anomalies by possible ``states``, a
+``picture``, the ``versions`` of a key, and ``advice``.  ``tables`` and ``problems`` have the other
 sections.  ``embed`` packs the operations into the page for search and zoom.  ``build`` combines
 everything, each part within its ``size_limits``.
 

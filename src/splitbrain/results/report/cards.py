@@ -73,94 +73,21 @@ from splitbrain.results.text import (
 )
 from splitbrain.results.verdict_text import AFTERMATH_NS, circumstances
 
-TEXT_MAX = 60_000
-"""Characters of one copy; its last line counts the operations that do not fit."""
+CARDS_MAX = 30
+_ANSWERS_MAX = 60
+_COPIED_MAX = 2_000
+_LINE_MAX = 1_000
+_KEY_OPS_MAX = 50_000
+"""How many operations are read to list the versions of keys."""
+_MOMENTS_MAX = 200
 
-VALUE_MAX = 20_000
-"""Bytes of one operation's value in a copy."""
-
-_NAMED_MAX = 12
-
-
-def lines_in_history(indexes: Sequence[int]) -> str:
-    """The lines of the history with these events: ``history.jsonl, lines 5 and 9``."""
-    lines = [count(index + 1) for index in dict.fromkeys(indexes)]
-    unlisted = len(lines) - _NAMED_MAX
-    listed = lines if unlisted <= 0 else [*lines[:_NAMED_MAX], f"{count(unlisted)} more"]
-    listing = ", ".join(listed[:-1]) + (" and " if listed[1:] else "") + listed[-1]
-    return f"history.jsonl, {'line' if len(lines) == 1 else 'lines'} {listing}"
-
-
-def json_lines(ops: Sequence[Op], budget: int = TEXT_MAX, value_max: int = VALUE_MAX) -> str:
-    """One JSON object per line, as in history.jsonl; values have at most ``value_max`` bytes."""
-    return "\n".join(_copy_lines(ops, _json_line, "#", budget, value_max))
-
-
-def edn_lines(ops: Sequence[Op], budget: int = TEXT_MAX, value_max: int = VALUE_MAX) -> str:
-    """One EDN map per line, as in ``history.edn``; values have at most ``value_max`` bytes."""
-    return "\n".join(
-        _copy_lines(ops, lambda op: _escape_hidden(line_of_op(op)), ";", budget, value_max)
-    )
-
-
-def json_script(
-    ops: Sequence[Op], budget: int = TEXT_MAX, value_max: int = VALUE_MAX
-) -> Markup:
-    """The operations of ``json_lines`` as an array for a ``<script>`` element."""
-    lines = _copy_lines(ops, _json_line, "#", budget, value_max)
-    operations = [json.loads(line) for line in lines if not line.startswith("#")]
-    notes = [{"note": line[2:]} for line in lines if line.startswith("#")]
-    return script_json(operations + notes)
-
-
-def _json_line(op: Op) -> str:
-    plain = msgspec.to_builtins(op, enc_hook=repr)
-    return json.dumps(plain, separators=(",", ":"), default=repr)
-
-
-def _copy_lines(
-    ops: Sequence[Op], line_of: Callable[[Op], str], comment: str, budget: int, value_max: int
-) -> list[str]:
-    copied: list[str] = []
-    shortened: list[int] = []
-    for op in ops:
-        short_op = abbreviate_op(op, value_max)
-        # Drop the marks of the original format, which do not hold for a shortened operation.
-        line = line_of(op if short_op is op else unmarked(short_op))
-        budget -= len(line) + 1
-        if budget < 0:
-            break
-        copied.append(line)
-        if short_op is not op:
-            shortened.append(op.index)
-    left_out = len(ops) - len(copied)
-    if shortened:
-        count_text = plural(len(shortened), "operation")
-        copied.append(
-            f"{comment} {count_text} shortened here, in full in {lines_in_history(shortened)}"
-        )
-    if left_out:
-        verb_phrase = "operation is" if left_out == 1 else "operations are"
-        copied.append(
-            f"{comment} {left_out} more {verb_phrase} too long for a copy: see history.jsonl"
-        )
-    return copied
-
-
-def _escape_hidden(line: str) -> str:
-    r"""An EDN line with its hidden characters escaped; they occur only in strings.
-
-    >>> _escape_hidden('{:value "a\u202eb"}')
-    '{:value "a\\u202eb"}'
-    """
-    if visible(line) == line:
-        return line
-    # Escaped as in JSON: characters beyond 16 bits become surrogate pairs.
-    return "".join(c if visible(c) == c else json.dumps(c)[1:-1] for c in line)
-
-
-_TEXT_LINE_MAX = 400
-_LOG_LINES_MAX = 40
+_SAME_NS = 1_000_000
+_CHARTED_EVENTS = {"lease": "left_ms", "timestamp": "ms"}
+"""Frequent events that have a chart of their own if they have this field."""
+_HANDLED_FIELDS = frozenset({
+    "answers", "calls", "graph", "hidden", "left_out", "log", "more_states", "node", "op", "ops",
+    "order", "scope", "states", "impossible", "time_ns", "unstated", "why",
+})  # fmt: skip
 
 
 class Row(msgspec.Struct, frozen=True, kw_only=True):
@@ -234,86 +161,6 @@ class Card(msgspec.Struct, frozen=True, kw_only=True):
     text: str = ""
     unversioned: bool = False
     smaller: bool = False
-
-
-def card_text(card: Card) -> str:
-    """The card as text; each section has its own heading."""
-    key_clause = f" of key {card.key}" if card.key is not None else ""
-    lines = [f"{card.kind}{key_clause}", card.explanation]
-    if card.around:
-        lines.append(f"{card.around}.")
-    if card.advice is not None:
-        lines += [f"It means: {card.advice.means}.", f"Where to look: {card.advice.look}."]
-    sections = (
-        ("Operations", [_row_line(row) for row in card.rows]),
-        ("Shortened here, in full in", [row.where for row in card.rows if row.where]),
-        ("Possible states before it", list(_state_lines(card.reasoning))),
-        ("Versions", list(_version_lines(card.versions)) if card.versions else []),
-        ("Last answers", [f"{node}: {answer}" for node, answer in card.answers]),
-        (f"End of the log of {card.node}", list(card.log)),
-        (
-            "Node logs and events",
-            [f"{clock(s.time_ns)} {s.node}: {s.text}" for s in card.messages[:_LOG_LINES_MAX]],
-        ),
-    )
-    for title, body in sections:
-        if body:
-            lines += ["", f"{title}:", *(f"  {line}" for line in body)]
-    return "\n".join(cut(visible(line), _TEXT_LINE_MAX) for line in lines)
-
-
-def _row_line(row: Row) -> str:
-    words = [f"#{row.events}", row.time, f"process {row.process}", row.node, row.f, row.value]
-    end = f"{row.outcome} {row.error}".strip()
-    remark = "  <- impossible" if row.culprit else ""
-    return " ".join(word for word in words if word) + f": {end}{remark}"
-
-
-def _state_lines(reasoning: Reasoning) -> Iterator[str]:
-    if reasoning.about:
-        yield reasoning.about
-    for state in reasoning.states:
-        yield _state_line(state)
-    if reasoning.more_states:
-        yield f"and {reasoning.more_states} more states"
-    for step in reasoning.impossible:
-        yield " ".join(word for word in (step.what, step.state, step.why) if word)
-    if reasoning.unstated:
-        yield reasoning.unstated
-
-
-def _state_line(state: State) -> str:
-    order = ", ".join(f"#{index}" for index in state.order)
-    order_clause = f" after {'... ' if state.earlier else ''}{order}" if order else ""
-    reasons = "; ".join(step.why for step in state.impossible if step.why) or state.why
-    return f"{state.state}{order_clause}" + (f": {reasons}" if reasons else "")
-
-
-def _version_lines(versions: Versions) -> Iterator[str]:
-    for row in versions.rows:
-        if row.marks or row.culprit:
-            branch = "  | " if row.branch else ""
-            marks = "; ".join(f"{word}: {text}" if text else word for word, text in row.marks)
-            first = f", read by {row.first.text}" if row.first else ""
-            origin = ", ".join(word for word in (row.writer, row.known) if word)
-            yield f"{branch}{row.value} ({origin}{first})" + (f" {marks}" if marks else "")
-
-
-CARDS_MAX = 30
-_ANSWERS_MAX = 60
-_COPIED_MAX = 2_000
-_LINE_MAX = 1_000
-_KEY_OPS_MAX = 50_000
-"""How many operations are read to list the versions of keys."""
-_MOMENTS_MAX = 200
-
-_SAME_NS = 1_000_000
-_CHARTED_EVENTS = {"lease": "left_ms", "timestamp": "ms"}
-"""Frequent events that have a chart of their own if they have this field."""
-_HANDLED_FIELDS = frozenset({
-    "answers", "calls", "graph", "hidden", "left_out", "log", "more_states", "node", "op", "ops",
-    "order", "scope", "states", "impossible", "time_ns", "unstated", "why",
-})  # fmt: skip
 
 
 def cards_of(page: Page, budget: int = CARDS_BUDGET) -> list[Card]:
@@ -636,3 +483,172 @@ def _node_messages(
         messages[: limits.messages], key=lambda message: (message.time_ns, message.node)
     )
     return nearest, len(messages) - len(nearest)
+
+
+# --- a card as plain text -------------------------------------------------------------------------
+
+
+_TEXT_LINE_MAX = 400
+_LOG_LINES_MAX = 40
+
+
+def card_text(card: Card) -> str:
+    """The card as text; each section has its own heading."""
+    key_clause = f" of key {card.key}" if card.key is not None else ""
+    lines = [f"{card.kind}{key_clause}", card.explanation]
+    if card.around:
+        lines.append(f"{card.around}.")
+    if card.advice is not None:
+        lines += [f"It means: {card.advice.means}.", f"Where to look: {card.advice.look}."]
+    sections = (
+        ("Operations", [_row_line(row) for row in card.rows]),
+        ("Shortened here, in full in", [row.where for row in card.rows if row.where]),
+        ("Possible states before it", list(_state_lines(card.reasoning))),
+        ("Versions", list(_version_lines(card.versions)) if card.versions else []),
+        ("Last answers", [f"{node}: {answer}" for node, answer in card.answers]),
+        (f"End of the log of {card.node}", list(card.log)),
+        (
+            "Node logs and events",
+            [f"{clock(s.time_ns)} {s.node}: {s.text}" for s in card.messages[:_LOG_LINES_MAX]],
+        ),
+    )
+    for title, body in sections:
+        if body:
+            lines += ["", f"{title}:", *(f"  {line}" for line in body)]
+    return "\n".join(cut(visible(line), _TEXT_LINE_MAX) for line in lines)
+
+
+def _row_line(row: Row) -> str:
+    words = [f"#{row.events}", row.time, f"process {row.process}", row.node, row.f, row.value]
+    end = f"{row.outcome} {row.error}".strip()
+    remark = "  <- impossible" if row.culprit else ""
+    return " ".join(word for word in words if word) + f": {end}{remark}"
+
+
+def _state_lines(reasoning: Reasoning) -> Iterator[str]:
+    if reasoning.about:
+        yield reasoning.about
+    for state in reasoning.states:
+        yield _state_line(state)
+    if reasoning.more_states:
+        yield f"and {reasoning.more_states} more states"
+    for step in reasoning.impossible:
+        yield " ".join(word for word in (step.what, step.state, step.why) if word)
+    if reasoning.unstated:
+        yield reasoning.unstated
+
+
+def _state_line(state: State) -> str:
+    order = ", ".join(f"#{index}" for index in state.order)
+    order_clause = f" after {'... ' if state.earlier else ''}{order}" if order else ""
+    reasons = "; ".join(step.why for step in state.impossible if step.why) or state.why
+    return f"{state.state}{order_clause}" + (f": {reasons}" if reasons else "")
+
+
+def _version_lines(versions: Versions) -> Iterator[str]:
+    for row in versions.rows:
+        if row.marks or row.culprit:
+            branch = "  | " if row.branch else ""
+            marks = "; ".join(f"{word}: {text}" if text else word for word, text in row.marks)
+            first = f", read by {row.first.text}" if row.first else ""
+            origin = ", ".join(word for word in (row.writer, row.known) if word)
+            yield f"{branch}{row.value} ({origin}{first})" + (f" {marks}" if marks else "")
+
+
+# --- operations for copying -----------------------------------------------------------------------
+
+
+TEXT_MAX = 60_000
+"""Characters of one copy; its last line counts the operations that do not fit."""
+
+VALUE_MAX = 20_000
+"""Bytes of one operation's value in a copy."""
+
+_NAMED_MAX = 12
+
+
+def lines_in_history(indexes: Sequence[int]) -> str:
+    """The lines of the history with these events: ``history.jsonl, lines 5 and 9``."""
+    lines = [count(index + 1) for index in dict.fromkeys(indexes)]
+    unlisted = len(lines) - _NAMED_MAX
+    listed = lines if unlisted <= 0 else [*lines[:_NAMED_MAX], f"{count(unlisted)} more"]
+    listing = ", ".join(listed[:-1]) + (" and " if listed[1:] else "") + listed[-1]
+    return f"history.jsonl, {'line' if len(lines) == 1 else 'lines'} {listing}"
+
+
+def json_lines(ops: Sequence[Op], budget: int = TEXT_MAX, value_max: int = VALUE_MAX) -> str:
+    """One JSON object per line, as in history.jsonl; values have at most ``value_max`` bytes."""
+    return "\n".join(_copy_lines(ops, _json_line, "#", budget, value_max))
+
+
+def edn_lines(ops: Sequence[Op], budget: int = TEXT_MAX, value_max: int = VALUE_MAX) -> str:
+    """One EDN map per line, as in ``history.edn``; values have at most ``value_max`` bytes.
+
+    Hidden and bidirectional characters are escaped, so that they cannot affect the page or a terminal.
+    The last lines name the shortened operations and count the omitted ones.
+
+    >>> op = Op(index=3, time_ns=12, process=0, type="ok", f="read", key="x", value=3)
+    >>> print(edn_lines([op]))
+    {:index 3, :time 12, :type :ok, :process 0, :f :read, :value ["x" 3], :independent true}
+    >>> print(edn_lines([op] * 3, budget=100).splitlines()[-1])
+    ; 2 more operations are too long for a copy: see history.jsonl
+    """
+    return "\n".join(
+        _copy_lines(ops, lambda op: _escape_hidden(line_of_op(op)), ";", budget, value_max)
+    )
+
+
+def json_script(
+    ops: Sequence[Op], budget: int = TEXT_MAX, value_max: int = VALUE_MAX
+) -> Markup:
+    """The operations of ``json_lines`` as an array for a ``<script>`` element."""
+    lines = _copy_lines(ops, _json_line, "#", budget, value_max)
+    operations = [json.loads(line) for line in lines if not line.startswith("#")]
+    notes = [{"note": line[2:]} for line in lines if line.startswith("#")]
+    return script_json(operations + notes)
+
+
+def _json_line(op: Op) -> str:
+    plain = msgspec.to_builtins(op, enc_hook=repr)
+    return json.dumps(plain, separators=(",", ":"), default=repr)
+
+
+def _copy_lines(
+    ops: Sequence[Op], line_of: Callable[[Op], str], comment: str, budget: int, value_max: int
+) -> list[str]:
+    copied: list[str] = []
+    shortened: list[int] = []
+    for op in ops:
+        short_op = abbreviate_op(op, value_max)
+        # Drop the marks of the original format, which do not hold for a shortened operation.
+        line = line_of(op if short_op is op else unmarked(short_op))
+        budget -= len(line) + 1
+        if budget < 0:
+            break
+        copied.append(line)
+        if short_op is not op:
+            shortened.append(op.index)
+    left_out = len(ops) - len(copied)
+    if shortened:
+        count_text = plural(len(shortened), "operation")
+        copied.append(
+            f"{comment} {count_text} shortened here, in full in {lines_in_history(shortened)}"
+        )
+    if left_out:
+        verb_phrase = "operation is" if left_out == 1 else "operations are"
+        copied.append(
+            f"{comment} {left_out} more {verb_phrase} too long for a copy: see history.jsonl"
+        )
+    return copied
+
+
+def _escape_hidden(line: str) -> str:
+    r"""An EDN line with its hidden characters escaped; they occur only in strings.
+
+    >>> _escape_hidden('{:value "a\u202eb"}')
+    '{:value "a\\u202eb"}'
+    """
+    if visible(line) == line:
+        return line
+    # Escaped as in JSON: characters beyond 16 bits become surrogate pairs.
+    return "".join(c if visible(c) == c else json.dumps(c)[1:-1] for c in line)

@@ -1,6 +1,12 @@
-"""Charts of all operations: throughput, latency percentiles, and availability.
+"""Charts of operations: throughput, latency, availability, and the timeline by worker.
 
-All figures cover every operation of the run, even those that the page does not hold.
+Throughput, percentiles and availability cover every operation of the run, even those that the page does
+not hold.
+
+In the charts of single operations, several may fall on one pixel.  Each small cell then has one mark,
+for the operation with the worst outcome: a success may be hidden behind a failure, but never a failure
+behind a success.  If a chart would still have too many marks, its cells are larger.  When the reader
+zooms in, the page's script redraws these charts from the operations that the page holds.
 """
 
 from __future__ import annotations
@@ -265,6 +271,9 @@ def _share_path(starts_ns: Ints, is_answered: Mask, top: float, bins: Bins) -> s
         f'<path class="asked" d="{steps_path(ground, bins.edges, base)}"/>'
         f'<path class="answered" d="{steps_path(heights, bins.edges, base)}"/>'
     )
+
+
+# --- charts of single operations ------------------------------------------------------------------
 
 
 _FUNCTIONS_MAX = 5

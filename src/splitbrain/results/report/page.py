@@ -63,8 +63,7 @@ class ReportData(msgspec.Struct, frozen=True, kw_only=True):
         faults: the schedule as it was carried out (``faults.jsonl``), for a history without nemesis
             operations.
         events: events that nodes reported: mappings with ``time_ns``, ``node``, ``kind`` (``leader``,
-            ``follower``, ``candidate``, ``start`` ...) and ``term``; see ``leases`` and ``timestamps``
-            for others.
+            ``follower``, ``candidate``, ``start`` ...) and ``term``; see ``roles`` for others.
         log_tails: node -> the last lines of its log.
         log_lines: node -> lines of its log around the anomalies, each (time in the test in ns, text).
         answers: error codes with which a ``fail`` is an answer and no refusal (``cas-mismatch``).

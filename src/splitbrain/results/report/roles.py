@@ -1,7 +1,14 @@
-"""Roles that only one node may hold at a time, such as a lease: who held them when, and overlaps.
+"""Charts of roles that only one node may hold at a time: leader, lease holder and issuer of timestamps.
 
->>> overlaps([Holding(0, 1000, "n1"), Holding(900, 1500, "n2"), Holding(1500, 1600, "n1")])
-[Overlap(begin_ns=900, end_ns=1000, nodes=('n1', 'n2'))]
+They are drawn from the events that nodes report in ``events.jsonl``.  No verdict depends on them.
+
+- A change of role has the new role as its ``kind`` (``leader``, ``follower``, ``candidate``), and a
+  ``term``.  Each candidacy is drawn as a tick.
+- ``{"kind": "lease", "left_ms": 600}`` begins or renews a lease, and ``"left_ms": 0`` gives it up.  A
+  lease also ends with its holder's leadership.
+- ``{"kind": "timestamp", "ms": 1750000005766}`` samples the physical part of an issued timestamp.
+  ``waited_ms`` is how long the request had waited, because a node may answer requests from before
+  another one took over.  ``ahead_ms`` is how far the timestamp is ahead of the node's own clock.
 """
 
 from __future__ import annotations
@@ -13,11 +20,20 @@ import msgspec
 
 from splitbrain.results.bands import Application
 from splitbrain.results.report.strips import ROW, Label, Strip, backdrop, ms, number, svg_markup
+from splitbrain.results.stored_result import SHARD_FIELD
 from splitbrain.results.text import and_list, clock, plural, span, visible
 
 _VOTES_MAX = 400
 _TERMS_MAX = 600
 _ROWS_MAX = 64
+
+
+_HOLDINGS_MAX = 600
+_OVERLAPS_MAX = 60
+_HOLDER_EVENTS_MAX = 100
+
+
+# --- leaders --------------------------------------------------------------------------------------
 
 
 class LeaderTerm(NamedTuple):
@@ -74,13 +90,13 @@ def leader_terms(
 
 
 def _role_events(events: Iterable[Mapping[str, Any]]) -> Iterator[tuple[int, str, str, int]]:
-    """Events of the first region that have a time and a node, as (time, node, kind, term).
+    """Events of the first shard that have a time and a node, as (time, node, kind, term).
 
-    Events of other regions name their region; a lane for each would be too much.
+    The chart has no room for the leaders of other shards.
     """
     for event in events:
         time_ns, node, term = event.get("time_ns"), event.get("node"), event.get("term")
-        if "region" not in event and isinstance(time_ns, int) and isinstance(node, str):
+        if SHARD_FIELD not in event and isinstance(time_ns, int) and isinstance(node, str):
             yield (
                 time_ns,
                 node,
@@ -133,10 +149,7 @@ def leader_strip(
     )
 
 
-_HOLDINGS_MAX = 600
-_OVERLAPS_MAX = 60
-_HOLDER_EVENTS_MAX = 100
-_ROWS_MAX = 64
+# --- periods and their overlaps, for leases and timestamps ----------------------------------------
 
 
 class Holding(NamedTuple):
@@ -182,7 +195,11 @@ def reports_of(
 
 
 def overlaps(holdings: Sequence[Holding]) -> list[Overlap]:
-    """Where tenures of two nodes overlap; the earliest first."""
+    """Where tenures of two nodes overlap; the earliest first.
+
+    >>> overlaps([Holding(0, 1000, "n1"), Holding(900, 1500, "n2"), Holding(1500, 1600, "n1")])
+    [Overlap(begin_ns=900, end_ns=1000, nodes=('n1', 'n2'))]
+    """
     result: list[Overlap] = []
     open_holdings: list[Holding] = []
     for holding in sorted(holdings):
@@ -246,10 +263,19 @@ def holder_strip(
     )
 
 
+# --- leases ---------------------------------------------------------------------------------------
+
+
 def leases_of(
     events: Iterable[Mapping[str, Any]], terms: Sequence[LeaderTerm]
 ) -> list[Holding]:
-    """Who held the lease, and when; a lease that is renewed in time continues."""
+    """Who held the lease, and when; a lease that is renewed in time continues.
+
+    >>> event = {"kind": "lease", "left_ms": 600}
+    >>> leases_of([{"time_ns": 0, "node": "n1", **event},
+    ...            {"time_ns": 400_000_000, "node": "n1", **event}], [])
+    [Holding(begin_ns=0, end_ns=1000000000, node='n1')]
+    """
     open_holdings: dict[str, Holding] = {}
     holdings = []
     for time_ns, node, left_ms, _ in reports_of(events, "lease", "left_ms"):
@@ -306,6 +332,9 @@ def _lease_summary(leases: Sequence[Holding]) -> str:
         f"two nodes had a lease at once: {first} and {second} from {clock(double_leases[0].begin_ns)}; "
         f"{plural(len(double_leases), 'such time')}, {span(length_ns)} in all"
     )
+
+
+# --- timestamps -----------------------------------------------------------------------------------
 
 
 _PAUSE_NS = 500_000_000

@@ -1,4 +1,4 @@
-"""The tables of the page: faults, checkers, and figures of any kind.
+"""The tables of the page: faults, checkers, sites, and figures of any kind.
 
 Many rows are mappings, whose keys the templates use.
 """
@@ -309,6 +309,9 @@ def fact_rows(facts: Mapping[str, Any], handled: Iterable[str]) -> Pairs:
         for title, _, body in remaining.matrices
     ]
     return [*remaining.rows, *matrix_rows]
+
+
+# --- sites ----------------------------------------------------------------------------------------
 
 
 _FUNCTIONS_MAX = 6

@@ -8,6 +8,9 @@
 
     >>> host_of("[::1]:8080"), host_of("LOCALHOST"), is_loopback("127.0.0.2"), is_loopback("0.0.0.0")
     ('::1', 'localhost', True, False)
+
+Only the files of the results directory are accessible.  Symbolic links such as ``latest`` are followed,
+but a path that resolves to anything outside counts as missing.
 """
 
 from __future__ import annotations
@@ -156,6 +159,9 @@ class Guards:
 
 def _refuse(status: int, text: str, **headers: str) -> Response:
     return PlainTextResponse(f"{text}\n", status, headers)
+
+
+# --- files ----------------------------------------------------------------------------------------
 
 
 _LISTED_MAX: Final = 2000

@@ -67,7 +67,18 @@ class Recent(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class LiveFigures:
-    """Counts by outcome (ok, fail, info), and a latency histogram, for each time step."""
+    """Counts by outcome (ok, fail, info), and a latency histogram, for each time step.
+
+    Operations are counted in 240 steps, by their completion time.  When the steps are full, they are
+    merged in pairs, so that a run of a week needs no more memory than one of a minute.
+
+    >>> figures = LiveFigures()
+    >>> figures.add([1_000_000, 3_000_000], [1_000_000, 2_000_000], [0, 0])
+    >>> figures.totals
+    (2, 0, 0)
+    >>> figures.recent(3_000_000).rate
+    20.0
+    """
 
     def __init__(self) -> None:
         self._step_ns = _FIRST_STEP_NS
@@ -165,6 +176,9 @@ def _quantile(histogram: Ints, share: float) -> int | None:
 def _bucket_latency_ns(index: int) -> int:
     """The middle of a latency bucket."""
     return round(_SHORTEST_NS * 10 ** ((index + 0.5) / _PER_DECADE))
+
+
+# --- following a run ------------------------------------------------------------------------------
 
 
 _BLOCKS_MAX: Final = 12
@@ -340,7 +354,9 @@ class LiveRun:
 
     def _bands(self) -> tuple[Application, ...]:
         """The latest faults, and all that are in force; older ones are forgotten."""
-        ops = sorted((op for ops in self._faults.values() for op in ops), key=_index)
+        ops = sorted(
+            (op for ops in self._faults.values() for op in ops), key=lambda op: op.index
+        )
         bands = bands_of(renumbered(ops))
         for band in bands[: max(0, len(bands) - _FAULTS_MAX)]:
             if band.end_ns is not None:
@@ -369,10 +385,6 @@ def _has_registers(spec: TestSpec) -> bool:
     except SplitbrainError:
         return False
     return True
-
-
-def _index(op: Op) -> int:
-    return op.index
 
 
 class LiveRuns:

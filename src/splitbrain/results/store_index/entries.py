@@ -20,12 +20,17 @@ from splitbrain.results.drill.cases import headline, is_in_shard, outcome
 from splitbrain.results.drill.record import DrillRecord
 from splitbrain.results.experiment.record import ExperimentRecord
 from splitbrain.results.hunts import Finding
-from splitbrain.results.runs import FILE as CI_FILE
-from splitbrain.results.runs import read_ci_job, read_spec
+from splitbrain.results.runs import CI_FILE, read_ci_job, read_spec
 from splitbrain.results.store_index.walk import LEADS_OUT, Location, leads_out, resolve_inside
 from splitbrain.results.stored_result import StoredResult
 from splitbrain.results.text import plural
 from splitbrain.results.verdict_text import verdict_sentence
+
+_T = TypeVar("_T")
+_TAIL_BYTES: Final = 16 * 1024
+_ADDRESS_OPTIONS: Final = ("endpoints", "hosts")
+"""Options with the addresses of servers, which may change from run to run."""
+NEVER_ENDED: Final = "it never ended"
 
 
 class StoreEntry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
@@ -76,13 +81,6 @@ class StoreEntry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, 
     p99_ms: float | None = None
     has_report: bool = False
     problem: str = ""
-
-
-_T = TypeVar("_T")
-_TAIL_BYTES: Final = 16 * 1024
-_ADDRESS_OPTIONS: Final = ("endpoints", "hosts")
-"""Options with the addresses of servers, which may change from run to run."""
-NEVER_ENDED: Final = "it never ended"
 
 
 def read_entry(store: Path, location: Location) -> StoreEntry:
@@ -163,7 +161,7 @@ class _Checkers(msgspec.Struct, frozen=True):
     stats: _Stats = _Stats()
 
 
-class _RunResult(msgspec.Struct):
+class _ListedResult(msgspec.Struct):
     """The part of a ``StoredResult`` that lists show."""
 
     verdict: str
@@ -234,7 +232,7 @@ def _settings_text(spec: TestSpec) -> str:
 
 
 def _result_fields(path: Path, spec: TestSpec) -> dict[str, Any]:
-    result = _decode(path, _RunResult)
+    result = _decode(path, _ListedResult)
     sentence = result.sentence or verdict_sentence(_decode(path, StoredResult), spec=spec)
     return {
         "verdict": result.verdict,

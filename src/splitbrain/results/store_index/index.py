@@ -1,4 +1,10 @@
-"""The index of a store: search, single entries, and series of runs."""
+"""The index of a results directory: search, single entries, series of runs, and their cache.
+
+The results directory remains the only source of truth.  A cached entry is valid only while the
+fingerprint of its directory is unchanged, and a cache file that is damaged or written by another
+version is ignored.  The file is replaced atomically, so it needs no lock.  If it cannot be written,
+the next process reads the results directory again.
+"""
 
 from __future__ import annotations
 

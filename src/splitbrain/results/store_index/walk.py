@@ -10,6 +10,10 @@ which may have been overwritten in place.  Copying or unpacking files never sets
 location has changed within the last seconds, it may change again within the same tick of a coarse
 clock.  Then it has no fingerprint, and is read again next time.  The same holds if the file is a link,
 whose target can change unnoticed.
+
+A results directory may be an archive from an untrusted source, and its pages may be shown to others.
+Symbolic links that lead out of it are therefore never followed.  Links within it, such as ``latest``,
+work.
 """
 
 from __future__ import annotations
@@ -207,6 +211,9 @@ class Walk:
 
 def _unreadable(path: str, part_of: str, problem: str, time_s: float = 0.0) -> Location:
     return Location(path, "unreadable", part_of, time_s, problem=problem)
+
+
+# --- symbolic links -------------------------------------------------------------------------------
 
 
 LEADS_OUT = "is a link that does not lead to a file in the results directory, so it is not read"

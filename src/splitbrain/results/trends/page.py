@@ -1,7 +1,8 @@
-"""The chart of a series: a column for each run, the oldest on the left, with its verdict and figures.
+"""The page of trends: for each series, a chart of its verdicts and figures, and its first bad run.
 
-A click anywhere in a column opens the run.  Bad runs have a tall mark, good ones a low one, undecided
-ones a hollow one, so that colour is not needed to distinguish them.
+A chart has a column for each run, the oldest on the left, which links to the run in the web
+application.  Bad runs have a tall mark, good ones a low one and undecided ones a hollow one, so that
+colour is not needed to distinguish them.  The page needs no script and loads nothing.
 """
 
 from __future__ import annotations
@@ -17,9 +18,26 @@ from splitbrain.results.report.strips import Label, grid, nice_step, number, svg
 from splitbrain.results.report.template import page_assets, resource, templates_of
 from splitbrain.results.store_index.entries import StoreEntry
 from splitbrain.results.text import visible
-from splitbrain.results.trends import text as words
 from splitbrain.results.trends.series import BAD, GOOD, RUNS_MAX, Series, series_of, value_of
-from splitbrain.results.trends.text import SHORT, amount, run_text
+from splitbrain.results.trends.text import (
+    RULE,
+    SHORT,
+    amount,
+    begun_text,
+    commit_of,
+    doubt_text,
+    run_text,
+    settings_text,
+    shift_text,
+    verdict_text,
+)
+
+SERIES_MAX = 12
+"""How many series are shown, those that ran last."""
+ROWS_MAX = 100
+"""How many runs of a series are listed, the latest ones."""
+
+_HERE = "splitbrain.results.trends"
 
 WIDTH = 1000.0
 _VERDICTS_HEIGHT = 26
@@ -155,15 +173,11 @@ def _row(
         yield f'<path class="level" d="{"".join(levels)}"/>'
 
 
-SERIES_MAX = 12
-"""How many series are shown, those that ran last."""
-ROWS_MAX = 100
-"""How many runs of a series are listed, the latest ones."""
+# --- the page -------------------------------------------------------------------------------------
 
-_HERE = "splitbrain.results.trends"
 _FUNCTIONS = (
-    words.amount, words.begun_text, words.commit_of, words.doubt_text, words.run_text,
-    words.settings_text, words.shift_text, words.verdict_text, chart_of, link,
+    amount, begun_text, commit_of, doubt_text, run_text,
+    settings_text, shift_text, verdict_text, chart_of, link,
 )  # fmt: skip
 
 
@@ -181,7 +195,7 @@ def trend_page(entries: Sequence[StoreEntry], *, title: str) -> str:
         "more_series": len(series[SERIES_MAX:]),
         "rows_max": ROWS_MAX,
         "width": WIDTH,
-        "rule": words.RULE,
+        "rule": RULE,
         **page_assets(style),
     }
     return templates_of(_HERE, _FUNCTIONS).get_template("trends.html.j2").render(context)

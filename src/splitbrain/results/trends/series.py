@@ -1,19 +1,4 @@
-"""Figures that moved more than chance explains.
-
-If nothing has changed, all orders of a figure's values are equally likely.  So each possible split
-into earlier and later runs is tested by the ranks of the values: how many standard deviations the sum
-of the earlier ranks is from its expectation in a random order.  The figure has moved at the split
-with the largest distance, if that is larger than in 99 of 100 random orders, and if the median
-changed by at least 5 %.  The runs before and after the split are then tested in the same way.
-
-Ranks are robust against a single slow run.  Fewer than ten runs are never significant, and a change is
-detected with the fourth or fifth run after it.
-
-    >>> shift_indexes([10, 11, 10, 12, 11, 10, 12, 11, 20, 21, 19, 20, 22, 21])
-    [8]
-    >>> shift_indexes([10, 11, 10, 12, 11, 50, 12, 11, 10, 12])
-    []
-"""
+"""Series of runs with the same settings: when their verdicts turned bad, and which figures moved."""
 
 from __future__ import annotations
 
@@ -60,7 +45,17 @@ class Trouble(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def trouble_of(entries: Iterable[StoreEntry]) -> Trouble | None:
-    """The latest bad runs of a series, oldest run first; None if none was bad."""
+    """The latest bad runs of a series, oldest run first; None if none was bad.
+
+    A run with another seed may miss a bug, so only ``RECOVERY_RUNS`` good runs in a row end a sequence
+    of bad ones.  The same rule applies to the failed seeds of a drill.
+
+    >>> runs = [StoreEntry(kind="run", path=str(n), verdict=verdict) for n, verdict in
+    ...         enumerate(["valid", "valid", "invalid", "unknown", "valid", "invalid"])]
+    >>> trouble = trouble_of(runs)
+    >>> trouble.before.path, trouble.first.path, trouble.bad, trouble.decided
+    ('1', '2', 2, 3)
+    """
     trouble: Trouble | None = None
     last_good: StoreEntry | None = None
     for entry in entries:
@@ -86,6 +81,9 @@ def trouble_of(entries: Iterable[StoreEntry]) -> Trouble | None:
                     good=trouble.good + 1,
                 )
     return trouble
+
+
+# --- figures that moved ---------------------------------------------------------------------------
 
 
 Floats = npt.NDArray[np.float64]
@@ -145,7 +143,21 @@ def value_of(entry: StoreEntry, figure: str) -> float | None:
 
 
 def shift_indexes(values: Sequence[float]) -> list[int]:
-    """The index of the first value after each shift."""
+    """The index of the first value after each shift.
+
+    If nothing has changed, all orders of the values are equally likely.  Each split into earlier and
+    later values is scored by the number of standard deviations between the sum of the earlier ranks and
+    its expectation.  The best split is a shift if its score is larger than in 99 of 100 random orders,
+    and if the median changed by at least 5 %.  Both sides are then tested in the same way.
+
+    Ranks are robust against a single slow run.  Fewer than ten runs are never significant, and a change
+    is detected with the fourth or fifth run after it.
+
+    >>> shift_indexes([10, 11, 10, 12, 11, 10, 12, 11, 20, 21, 19, 20, 22, 21])
+    [8]
+    >>> shift_indexes([10, 11, 10, 12, 11, 50, 12, 11, 10, 12])
+    []
+    """
     index = _shift_index(values)
     if index is None:
         return []
@@ -196,6 +208,9 @@ def _largest_by_chance(count: int) -> float:
         _distances(random.permuted(ordered, axis=1)).max(axis=-1) for _ in range(_BATCHES)
     ]
     return float(np.quantile(largest, 1 - _CHANCE, method="higher"))
+
+
+# --- series ---------------------------------------------------------------------------------------
 
 
 class Series(msgspec.Struct, frozen=True, kw_only=True, dict=True):

@@ -1,4 +1,4 @@
-"""Trends in sentences: the same on the page and on the command line."""
+"""Trends as sentences, shared by the page and the command line, and the output of ``trends --json``."""
 
 from __future__ import annotations
 
