@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from pathlib import Path
 
 import msgspec
@@ -15,14 +16,15 @@ from splitbrain.results.runs import RunRecorder, create_run
 from splitbrain.results.stored_result import (
     Calls,
     Lead,
-    Region,
+    Shard,
     StoredResult,
     complete_result,
-    regions_of,
+    shards_of,
     sites_of,
 )
 from splitbrain.runner.catalog import builtin
 from splitbrain.runner.check import CheckOptions, check_path
+from splitbrain.systems.minitikv.system import Minitikv
 
 SPEC = TestSpec(
     workload="append",
@@ -30,6 +32,7 @@ SPEC = TestSpec(
     nodes=("n1", "n2", "n3", "<n4>"),
     options={"check": "replicas"},
 )
+SYSTEM = Minitikv()
 MS = 1_000_000
 
 
@@ -89,6 +92,10 @@ EVENTS = [
 ]
 
 
+def shards(history: History, events: Iterable[dict[str, object]]) -> tuple[Shard, ...]:
+    return shards_of(SPEC, SYSTEM.replica_nodes(history), events)
+
+
 def test_clients_are_counted_where_they_stand_and_transactions_that_only_read_apart() -> None:
     sites = sites_of(SPEC, HISTORY)
     assert {name: site.nodes for name, site in sites.items()} == {
@@ -105,23 +112,27 @@ def test_clients_are_counted_where_they_stand_and_transactions_that_only_read_ap
 
 
 def test_replicas_are_told_by_site_and_who_led_in_which_order() -> None:
-    first, second = regions_of(SPEC, HISTORY, EVENTS)
-    assert first == Region(
-        region=1,
+    first, second = shards(HISTORY, EVENTS)
+    assert first == Shard(
+        number=1,
         leader="<n4>",
         replicas={"dc1": ("<n4>",), "dc2": ("n2",), "dc3": ("n3",)},
         leaders=(Lead(at_s=0.01, node="n2"), Lead(at_s=0.65, node="<n4>")),
     )
     assert (second.leader, second.replicas) == ("n1", {"dc1": ("n1",)})
     # Without a comparison of replicas only the leader is known.
-    (region,) = regions_of(SPEC, HISTORY[:-2], EVENTS)
-    assert (region.region, region.leader, region.replicas) == (None, "<n4>", {})
-    assert regions_of(SPEC, HISTORY[:-2], ()) == ()
+    (region,) = shards(HISTORY[:-2], EVENTS)
+    assert (region.number, region.leader, region.replicas) == (None, "<n4>", {})
+    assert shards(HISTORY[:-2], ()) == ()
 
 
 def test_a_report_has_the_section_only_where_there_are_sites() -> None:
     data = ReportData(
-        result=Result(verdict="valid", summary=""), spec=SPEC, history=HISTORY, events=EVENTS
+        result=Result(verdict="valid", summary=""),
+        spec=SPEC,
+        history=HISTORY,
+        events=EVENTS,
+        replica_nodes=SYSTEM.replica_nodes,
     )
     page = build_report(data)
     assert '<span class="replica leads">&lt;n4&gt; leads</span>' in page
@@ -132,7 +143,7 @@ def test_a_report_has_the_section_only_where_there_are_sites() -> None:
 
 def test_odd_events_of_a_plug_in_cost_no_verdict_and_are_named() -> None:
     result, odd_events = Result(verdict="valid", summary=""), [{"kind": "leader", "node": "n1"}]
-    assert complete_result(result, SPEC, HISTORY, odd_events) is result
+    assert complete_result(result, SPEC, HISTORY, odd_events, SYSTEM) is result
     page = build_report(
         ReportData(result=result, spec=SPEC, history=HISTORY, events=odd_events)
     )
@@ -149,5 +160,7 @@ def test_a_stored_run_gets_its_sites_when_it_is_checked(tmp_path: Path) -> None:
     recorder.close()
     check_path(directory, CheckOptions(), builtin())
     result = msgspec.json.decode((directory / "result.json").read_bytes(), type=StoredResult)
+    stored = msgspec.json.decode((directory / "result.json").read_bytes())
+    assert [shard["region"] for shard in stored["regions"]] == [1, 7]
     assert result.sites == sites_of(SPEC, HISTORY)
-    assert result.regions == regions_of(SPEC, HISTORY, EVENTS)
+    assert result.shards == shards(HISTORY, EVENTS)

@@ -51,6 +51,7 @@ def serve(
     need_driver("starlette", "serve")
     need_driver("uvicorn", "serve")
     from splitbrain.results.serve.server import serve_store
+    from splitbrain.runner.stop_on_anomaly import watch_stored_run
 
     serve_store(
         store,
@@ -59,6 +60,7 @@ def serve(
         token=token,
         allowed_hosts=allowed_hosts,
         announce=_announce,
+        start_watch=watch_stored_run,
     )
 
 

@@ -17,6 +17,7 @@ from splitbrain.contracts.workload import Kv
 from splitbrain.env import Pacer
 from splitbrain.env.places import Place
 from splitbrain.env.random import Random
+from splitbrain.history.history import History
 
 
 class Bug(msgspec.Struct, frozen=True, kw_only=True):
@@ -204,6 +205,13 @@ class System:
             settings: those of the servers (``RunningSystem.settings``); None if they are not known.
         """
         return ""
+
+    def replica_nodes(self, history: History) -> Mapping[int, Sequence[str]]:
+        """The nodes that held a replica of each shard at the end of a run, by the shard's number.
+
+        The report of a run in several sites lists them.  Empty if the history does not show them.
+        """
+        return {}
 
     def schedule(self, name: str) -> Sequence[ScheduledFault]:
         """A directed schedule that the system ships; KeyError if there is none of that name."""

@@ -20,6 +20,7 @@ Fields may be added: readers ignore those that they do not know.
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Mapping
 from importlib import resources
 from typing import Any, Literal
@@ -58,7 +59,7 @@ from splitbrain.results.hunts import (
 )
 from splitbrain.results.runs import CiJob
 from splitbrain.results.store_index.entries import StoreEntry
-from splitbrain.results.stored_result import Calls, Lead, Region, Site, StoredResult, TriedFault
+from splitbrain.results.stored_result import Calls, Lead, Shard, Site, StoredResult, TriedFault
 from splitbrain.results.trends.series import Shift, Trouble
 from splitbrain.results.trends.text import SeriesOutput, TrendsOutput
 
@@ -209,11 +210,11 @@ SCHEMAS: Mapping[str, tuple[str, str, tuple[type, ...]]] = {
         (Comparison,),
     ),
 }
-_TYPES_BY_NAME: Mapping[str, type] = {
+_TYPES_BY_NAME: Mapping[str, type[msgspec.Struct]] = {
     kind.__name__: kind
     for kind in (
         Result, Anomaly, VerdictOutput, SeveralOutput, DrillOutput, ScenarioRecord, RunRecord,
-        ExperimentRecord, ArmRecord, Spread, Ranking, Judged, StoredResult, Site, Calls, Region, Lead,
+        ExperimentRecord, ArmRecord, Spread, Ranking, Judged, StoredResult, Site, Calls, Shard, Lead,
         TriedFault, HuntOutput, Finding, Cause, Shrunk, SelftestOutput, Trial, ShrinkOutput,
         ReplayOutput, Difference, CiJob, TestSpec, ScheduledFault, ScriptedOperation, LeftOut,
         TrendsOutput, SeriesOutput, Trouble, Shift, StoreEntry,
@@ -223,12 +224,20 @@ _TYPES_BY_NAME: Mapping[str, type] = {
 }  # fmt: skip
 
 
+_PUBLISHED_NAMES = {"StoredResult": "RunResult", "Shard": "Region"}
+"""The names of types in the schemas, where they differ; generated code may refer to them."""
+
+
 def schema(name: str) -> dict[str, Any]:
     """The schema of that name (see ``SCHEMAS``), generated from the types."""
     title, description, kinds = SCHEMAS[name]
     refs, definitions = msgspec.json.schema_components(kinds, ref_template="#/$defs/{name}")
     for kind, definition in definitions.items():
-        describe(definition, _TYPES_BY_NAME[kind])
+        _describe_fields(definition, _TYPES_BY_NAME[kind])
+    text = json.dumps([refs, definitions])
+    for kind, published in _PUBLISHED_NAMES.items():
+        text = re.sub(rf'(?<=["/]){kind}(?=")', published, text)
+    refs, definitions = json.loads(text)
     top = refs[0] if len(refs) == 1 else {"anyOf": list(refs)}
     return {
         "$schema": "https://json-schema.org/draft/2020-12/schema",
@@ -238,6 +247,15 @@ def schema(name: str) -> dict[str, Any]:
         **top,
         "$defs": dict(sorted(definitions.items())),
     }
+
+
+def _describe_fields(definition: dict[str, Any], kind: type[msgspec.Struct]) -> None:
+    """Add the descriptions from the docstring, which names attributes instead of JSON keys."""
+    properties = definition["properties"]
+    fields = msgspec.structs.fields(kind)
+    definition["properties"] = {field.name: properties[field.encode_name] for field in fields}
+    describe(definition, kind)
+    definition["properties"] = properties
 
 
 def text_of(name: str) -> str:

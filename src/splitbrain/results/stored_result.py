@@ -1,10 +1,8 @@
-"""A run in several sites: what clients saw at each, and where replicas were at its end.
+"""What ``result.json`` holds in addition to the results of the checkers.  No verdict depends on it.
 
-A client belongs to the site of the node that it is bound to.  The replicas come from the operation
-``replicas``, which ends a run of a system that compares them; the leaders come from the nodes' events
-``leader``.  What neither reports is left out.
-
-Nothing here is needed for a verdict.
+A run in several sites records what clients observed at each site, and where the replicas and the leader
+of each shard were.  A client belongs to the site of the node that it is bound to.  The replicas come
+from ``System.replica_nodes``, and the leaders from the nodes' ``leader`` events.
 """
 
 from __future__ import annotations
@@ -20,13 +18,16 @@ from splitbrain.checkers.phases import phase_marks
 from splitbrain.checkers.replicas import REPLICAS
 from splitbrain.checkers.verdict import Result
 from splitbrain.contracts.spec import TestSpec
+from splitbrain.contracts.system import System, with_defaults
 from splitbrain.contracts.topology import site_of
 from splitbrain.history.history import History
 
+SHARD_FIELD: Final = "region"
+"""The JSON key of a shard's number, in events and in ``result.json``."""
+_FIRST_SHARD: Final = 1
+"""The shard to which events without a number belong."""
 LEADERS_MAX: Final = 100
-"""How many changes of a region's leader are reported, the latest ones."""
-_FIRST_REGION: Final = 1
-"""Events of this region do not name it."""
+"""How many changes of a shard's leader are reported, the latest ones."""
 
 Outcome = tuple[str, int]
 """The type of an operation's completion, and its latency in ns."""
@@ -75,20 +76,90 @@ class Lead(msgspec.Struct, frozen=True, kw_only=True):
     node: str
 
 
-class Region(msgspec.Struct, frozen=True, kw_only=True):
-    """A region, or all data where a system has no regions.
+class Shard(msgspec.Struct, frozen=True, kw_only=True):
+    """A part of the data that has its own replicas and leader; all data if a system is not sharded.
 
     Attributes:
-        region: its number; None where a system has no regions, or does not tell its replicas.
-        leader: who led it at the end; None if nobody told.
-        replicas: by site the nodes that held a replica at the end; empty if nobody told.
-        leaders: who came to lead when, in order; the latest 100.
+        number: of the shard; None if the system does not report where its replicas are.
+        leader: the node that led it at the end; None if unknown.
+        replicas: by site, the nodes that held a replica at the end; empty if unknown.
+        leaders: the nodes that became its leader, in order; the latest 100.
     """
 
-    region: int | None
+    number: int | None = msgspec.field(name=SHARD_FIELD)
     leader: str | None
     replicas: Mapping[str, tuple[str, ...]]
     leaders: tuple[Lead, ...]
+
+
+class TriedFault(msgspec.Struct, frozen=True, kw_only=True):
+    """A fault without which a simulated run was repeated.
+
+    Attributes:
+        fault: its name, such as `partition`.
+        op: index of the event of the history that began it.
+        until_ns: the moment up to which the run was repeated: when the leading anomaly had shown.
+        clean: whether there was no anomaly by then. If so, the fault triggered what the run shows.
+    """
+
+    fault: str
+    op: int
+    until_ns: int
+    clean: bool
+
+
+class StoredResult(Result, frozen=True, kw_only=True):
+    """The answer of all checkers on a run, and what else is told of it.
+
+    Attributes:
+        sites: of a run in several sites: each, by name.
+        shards: of a run in several sites: the replicas and leaders of each shard.
+        tried_faults: of a simulated run that is invalid: faults without which it was repeated.
+        sentence: the verdict in a sentence, as it was printed.
+        server: the name and version of the tested servers, such as ``MariaDB 10.11.6``.
+        figures: of the main phase, by name, such as ``throughput`` (successful operations per
+            second), ``p50-ms`` and ``p99-ms`` (their latency).
+    """
+
+    sites: Mapping[str, Site] = {}
+    shards: tuple[Shard, ...] = msgspec.field(default=(), name="regions")
+    tried_faults: tuple[TriedFault, ...] = ()
+    sentence: str = ""
+    server: str = ""
+    figures: Mapping[str, float] = {}
+
+
+def tried_faults_of(result: Result | None) -> tuple[TriedFault, ...]:
+    return result.tried_faults if isinstance(result, StoredResult) else ()
+
+
+def with_tried_faults(result: Result, tried: tuple[TriedFault, ...]) -> Result:
+    return with_fields(result, tried_faults=tried) if tried else result
+
+
+def complete_result(
+    result: Result,
+    spec: TestSpec,
+    history: History,
+    events: Iterable[Mapping[str, Any]],
+    system: System,
+) -> Result:
+    """``result`` as it is stored: if the run has several sites, with their figures."""
+    if spec.topology:
+        # Malformed events of a plug-in must not cost the verdict; the report, which computes the same
+        # figures, names the mistake.
+        with suppress(Exception):
+            shards = shards_of(spec, with_defaults(system).replica_nodes(history), events)
+            return with_fields(result, sites=sites_of(spec, history), shards=shards)
+    return result
+
+
+def with_fields(result: Result, **fields: Any) -> StoredResult:
+    """``result`` with fields that only the result of a run has."""
+    return StoredResult(**{**msgspec.structs.asdict(result), **fields})
+
+
+# --- sites and shards -----------------------------------------------------------------------------
 
 
 def sites_of(spec: TestSpec, history: History) -> Mapping[str, Site]:
@@ -142,131 +213,49 @@ def _figures(calls: Sequence[Outcome]) -> dict[str, Any]:
     return {**figures, "p50_ms": round(p50, 3), "p99_ms": round(p99, 3)}
 
 
-def regions_of(
-    spec: TestSpec, history: History, events: Iterable[Mapping[str, Any]]
-) -> tuple[Region, ...]:
-    """The replicas and leaders of each region, as far as the run reports them."""
+def shards_of(
+    spec: TestSpec,
+    replica_nodes: Mapping[int, Sequence[str]],
+    events: Iterable[Mapping[str, Any]],
+) -> tuple[Shard, ...]:
+    """The replicas and leaders of each shard; only the leader if ``replica_nodes`` is empty."""
     leaders = _leaders(events)
-    compared_regions = next(
-        (op.value for op in reversed(history) if op.f == REPLICAS and op.type == "ok"), None
-    )
-    if not compared_regions:
-        leads = leaders.get(_FIRST_REGION)
-        return () if leads is None else (_region(None, leads, {}),)
-    return tuple(
-        _region(
-            compared_region["region"],
-            leaders.get(compared_region["region"], []),
-            _by_site(spec, [*compared_region["roots"], *compared_region["skipped"]]),
+
+    def shard(number: int | None, leads: Sequence[Lead], nodes: Sequence[str]) -> Shard:
+        by_site: dict[str, tuple[str, ...]] = {}
+        for node in sorted(nodes, key=spec.nodes.index):
+            site = site_of(spec, node)
+            by_site[site] = (*by_site.get(site, ()), node)
+        return Shard(
+            number=number,
+            leader=leads[-1].node if leads else None,
+            replicas=dict(sorted(by_site.items())),
+            leaders=tuple(leads[-LEADERS_MAX:]),
         )
-        for compared_region in compared_regions
+
+    if not replica_nodes and _FIRST_SHARD in leaders:
+        return (shard(None, leaders[_FIRST_SHARD], ()),)
+    return tuple(
+        shard(number, leaders.get(number, ()), nodes) for number, nodes in replica_nodes.items()
     )
-
-
-def _region(
-    region_id: int | None, leads: Sequence[Lead], replicas: Mapping[str, tuple[str, ...]]
-) -> Region:
-    return Region(
-        region=region_id,
-        leader=leads[-1].node if leads else None,
-        replicas=replicas,
-        leaders=tuple(leads[-LEADERS_MAX:]),
-    )
-
-
-def _by_site(spec: TestSpec, nodes: Iterable[str]) -> Mapping[str, tuple[str, ...]]:
-    by_site: dict[str, tuple[str, ...]] = {}
-    for node in sorted(nodes, key=spec.nodes.index):
-        site = site_of(spec, node)
-        by_site[site] = (*by_site.get(site, ()), node)
-    return dict(sorted(by_site.items()))
 
 
 def _leaders(events: Iterable[Mapping[str, Any]]) -> Mapping[int, Sequence[Lead]]:
-    """The leaders of each region, in order.
+    """The leaders of each shard, in order.
 
-    Two nodes may believe at once that they lead, and the one with the older term is wrong.  So an event
-    is ignored if a later term has already begun.
+    If two nodes act as leader at once, the one with the older term is deposed.  An event is therefore
+    ignored if a later term has already begun.
     """
-    leader_events = sorted(
-        (
-            (event["time_ns"], event.get("term", 0), event["node"], event.get("region"))
-            for event in events
-            if event.get("kind") == "leader"
-        ),
-        key=lambda event: event[0],
-    )
-    by_region: dict[int, list[Lead]] = {}
+    leader_events = (event for event in events if event.get("kind") == "leader")
+    by_shard: dict[int, list[Lead]] = {}
     newest_terms: dict[int, int] = {}
-    for time_ns, term, node, region_id in leader_events:
-        region = _FIRST_REGION if region_id is None else region_id
-        leads = by_region.setdefault(region, [])
-        if term < newest_terms.get(region, 0):
+    for event in sorted(leader_events, key=lambda event: event["time_ns"]):
+        shard = _FIRST_SHARD if event.get(SHARD_FIELD) is None else event[SHARD_FIELD]
+        node, term = event["node"], event.get("term", 0)
+        leads = by_shard.setdefault(shard, [])
+        if term < newest_terms.get(shard, 0):
             continue
-        newest_terms[region] = term
+        newest_terms[shard] = term
         if not leads or leads[-1].node != node:
-            leads.append(Lead(at_s=round(time_ns / 1e9, 3), node=node))
-    return by_region
-
-
-class TriedFault(msgspec.Struct, frozen=True, kw_only=True):
-    """A fault without which a simulated run was repeated.
-
-    Attributes:
-        fault: its name, such as `partition`.
-        op: index of the event of the history that began it.
-        until_ns: the moment up to which the run was repeated: when the leading anomaly had shown.
-        clean: whether there was no anomaly by then. If so, the fault triggered what the run shows.
-    """
-
-    fault: str
-    op: int
-    until_ns: int
-    clean: bool
-
-
-class StoredResult(Result, frozen=True, kw_only=True):
-    """The answer of all checkers on a run, and what else is told of it.
-
-    Attributes:
-        sites: of a run in several sites: each, by name.
-        regions: of such a run: where replicas were, region by region.
-        tried_faults: of a simulated run that is invalid: faults without which it was repeated.
-        sentence: the verdict in a sentence, as it was printed.
-        server: the name and version of the tested servers, such as ``MariaDB 10.11.6``.
-        figures: of the main phase, by name, such as ``throughput`` (successful operations per
-            second), ``p50-ms`` and ``p99-ms`` (their latency).
-    """
-
-    sites: Mapping[str, Site] = {}
-    regions: tuple[Region, ...] = ()
-    tried_faults: tuple[TriedFault, ...] = ()
-    sentence: str = ""
-    server: str = ""
-    figures: Mapping[str, float] = {}
-
-
-def tried_faults_of(result: Result | None) -> tuple[TriedFault, ...]:
-    return result.tried_faults if isinstance(result, StoredResult) else ()
-
-
-def with_tried_faults(result: Result, tried: tuple[TriedFault, ...]) -> Result:
-    return with_fields(result, tried_faults=tried) if tried else result
-
-
-def complete_result(
-    result: Result, spec: TestSpec, history: History, events: Iterable[Mapping[str, Any]]
-) -> Result:
-    """``result`` as it is stored: if the run has several sites, with their figures."""
-    if spec.topology:
-        # Malformed events of a plug-in must not cost the verdict; the report, which computes the same
-        # figures, names the mistake.
-        with suppress(Exception):
-            sites, regions = sites_of(spec, history), regions_of(spec, history, events)
-            return with_fields(result, sites=sites, regions=regions)
-    return result
-
-
-def with_fields(result: Result, **fields: Any) -> StoredResult:
-    """``result`` with fields that only the result of a run has."""
-    return StoredResult(**{**msgspec.structs.asdict(result), **fields})
+            leads.append(Lead(at_s=round(event["time_ns"] / 1e9, 3), node=node))
+    return by_shard

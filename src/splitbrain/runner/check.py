@@ -464,7 +464,7 @@ def _check_run(path: Path, options: CheckOptions, catalog: Catalog, began: float
     else:
         parts, checker_options = run_checkers(path, run.spec, options, catalog)
         result = judge_run(parts, run.history, budget, **checker_options)
-        result = complete_result(result, parts.spec, run.history, run.events)
+        result = complete_result(result, parts.spec, run.history, run.events, parts.system)
         if options.witness and not checks_linearizability(parts):
             notes = (
                 *notes,

@@ -9,7 +9,7 @@ from typing import Any
 
 import splitbrain
 from splitbrain.checkers.verdict import Result
-from splitbrain.contracts.system import fault_model_of
+from splitbrain.contracts.system import fault_model_of, with_defaults
 from splitbrain.errors import HostError
 from splitbrain.history.history import History
 from splitbrain.nemesis import schedulable
@@ -33,6 +33,7 @@ def write_run_report(run: StoredRun, result: Result, parts: Parts, path: Path) -
         log_tails=run.log_tails,
         log_lines=_log_lines(run, result),
         answers=parts.workload.answers,
+        replica_nodes=with_defaults(parts.system).replica_nodes,
         notes=run.notes,
         legend={name: family.legend for name, family in schedulable().items()},
         facts={

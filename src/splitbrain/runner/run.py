@@ -270,7 +270,9 @@ def _judge(test: Test, catalog: Catalog, directory: Path) -> _Judgement:
     """Judge the run by its files."""
     run = read_run(directory)
     parts = Parts(spec=run.spec, workload=test.workload, system=test.system, catalog=catalog)
-    result = complete_result(judge_run(parts, run.history), run.spec, run.history, run.events)
+    result = complete_result(
+        judge_run(parts, run.history), run.spec, run.history, run.events, parts.system
+    )
     write_result(directory, with_overview(result, run))
     return _Judgement(run=run, parts=parts, result=result)
 

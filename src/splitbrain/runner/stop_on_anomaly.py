@@ -23,7 +23,7 @@ from splitbrain.checkers.replicas import REPLICAS
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.test import Recorder, Test
 from splitbrain.contracts.workload import Workload
-from splitbrain.errors import RequestError
+from splitbrain.errors import RequestError, SplitbrainError
 from splitbrain.history.growing import GrowingFile
 from splitbrain.history.op import NEMESIS, Op
 from splitbrain.runner import catalog as catalogs
@@ -82,6 +82,21 @@ class AnomalyWatch:
     def close(self) -> None:
         """End the process."""
         self._worker.end(0.0)
+
+
+def watch_stored_run(spec: TestSpec, directory: Path) -> AnomalyWatch | None:
+    """Start checking a run that another process writes; None if its workload has no registers.
+
+    The plugins that the spec names are not loaded, because the directory may be untrusted.  They may
+    have replaced a built-in workload, so such a run is not checked at all.
+    """
+    if spec.load:
+        return None
+    try:
+        register_of(catalogs.make_workload(spec, catalogs.builtin()))
+    except SplitbrainError:
+        return None
+    return AnomalyWatch(spec, directory)
 
 
 class StopOnAnomaly:

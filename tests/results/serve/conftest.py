@@ -24,7 +24,7 @@ def store(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Two runs, one of them with a report; a run with hostile text in its spec; foreign files."""
     store = tmp_path_factory.mktemp("stored") / "store"
     recorded = store.parent / "recorded"
-    with zipfile.ZipFile(Path(__file__).parent.parent / "results" / "runs.zip") as archive:
+    with zipfile.ZipFile(Path(__file__).parent.parent / "runs.zip") as archive:
         archive.extractall(recorded)
     (store / "register").mkdir(parents=True)
     for name, time in RUNS.items():

@@ -15,6 +15,7 @@ from splitbrain.results.serve.application import StoreViews, application
 from splitbrain.results.serve.guards import Access
 from splitbrain.results.serve.live_run import LiveFigures, LiveRun
 from splitbrain.results.store_index import StoreIndex
+from splitbrain.runner.stop_on_anomaly import watch_stored_run
 
 
 def test_figures_are_those_of_all_operations_whatever_is_forgotten():
@@ -62,7 +63,7 @@ def write(writer, events, first=0):
 
 def test_a_growing_history_is_followed(tmp_path):
     (tmp_path / "spec.json").write_bytes(encode_op(TestSpec(workload="set", time_limit_s=30)))
-    run = LiveRun(tmp_path)
+    run = LiveRun(tmp_path, watch_stored_run)
     assert run.status().phase == "start"
     healed = [Op(process=NEMESIS, type="info", f="stop-kill", value=FAULT)] * 2
     with JsonlWriter(tmp_path / "history.jsonl") as writer:
@@ -109,7 +110,7 @@ def test_a_stale_read_shows_while_the_run_goes_on(tmp_path):
     ]
     with JsonlWriter(tmp_path / "history.jsonl") as writer:
         write(writer, events)
-    run = LiveRun(tmp_path)
+    run = LiveRun(tmp_path, watch_stored_run)
     deadline = time.monotonic() + 60
     while not (anomalies := run.status().anomalies) and time.monotonic() < deadline:
         time.sleep(0.05)

@@ -15,6 +15,7 @@ import numpy as np
 
 from splitbrain.checkers.verdict import Result
 from splitbrain.contracts.spec import ScheduledFault, TestSpec
+from splitbrain.history.history import History
 from splitbrain.history.op import NEMESIS, Op
 from splitbrain.results.anomalies import failing_operation, findings, pick
 from splitbrain.results.bands import Application, bands_of
@@ -67,6 +68,7 @@ class ReportData(msgspec.Struct, frozen=True, kw_only=True):
         log_tails: node -> the last lines of its log.
         log_lines: node -> lines of its log around the anomalies, each (time in the test in ns, text).
         answers: error codes with which a ``fail`` is an answer and no refusal (``cas-mismatch``).
+        replica_nodes: ``System.replica_nodes`` of the tested system, for a run in several sites.
         notes: what was left out while the run was read.
         legend: fault (``partition``, or ``start-partition``) -> description.
         facts: about the run, all optional: ``command`` (to repeat it), ``run`` (its directory),
@@ -86,6 +88,7 @@ class ReportData(msgspec.Struct, frozen=True, kw_only=True):
     notes: Sequence[str] = ()
     legend: Mapping[str, str] = {}
     facts: Mapping[str, Any] = {}
+    replica_nodes: Callable[[History], Mapping[int, Sequence[str]]] | None = None
 
 
 class Page:

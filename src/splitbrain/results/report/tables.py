@@ -29,8 +29,8 @@ from splitbrain.results.report.page import ReportData
 from splitbrain.results.report.roles import LeaderTerm
 from splitbrain.results.report.size_limits import NAME_MAX, abbreviate, cut, fit
 from splitbrain.results.report.strips import fault_names
-from splitbrain.results.stored_result import Calls, Region, regions_of, sites_of
-from splitbrain.results.text import clock, count, key_text, span, value_text
+from splitbrain.results.stored_result import SHARD_FIELD, Calls, Shard, shards_of, sites_of
+from splitbrain.results.text import clock, count, key_text, plural, span, value_text
 from splitbrain.results.verdict_text import REASONS
 
 Fields = dict[str, Any]
@@ -315,7 +315,7 @@ def fact_rows(facts: Mapping[str, Any], handled: Iterable[str]) -> Pairs:
 
 
 _FUNCTIONS_MAX = 6
-_REGIONS_BUDGET = 60_000
+_SHARDS_BUDGET = 60_000
 _LEADERS_MAX = 5
 
 
@@ -328,11 +328,13 @@ def sites_section(data: ReportData) -> Mapping[str, Any] | None:
     sites = sites_of(spec, history)
     if not sites:
         return None
-    regions = regions_of(spec, history, data.events)
+    shards = shards_of(
+        spec, data.replica_nodes(history) if data.replica_nodes else {}, data.events
+    )
     functions = sorted({f for site in sites.values() for f in site.functions})
     shown_functions = functions[:_FUNCTIONS_MAX] if len(functions) > 1 else []
     rows, left_out = fit(
-        [_region_row(spec, [*sites], region) for region in regions], _REGIONS_BUDGET
+        [_shard_row(spec, [*sites], shard) for shard in shards], _SHARDS_BUDGET
     )
     return {
         "apart": f"{distance_ms(spec, *spec.nodes[:2]):g} ms",
@@ -350,9 +352,9 @@ def sites_section(data: ReportData) -> Mapping[str, Any] | None:
             }
             for name, site in sites.items()
         ],
-        "regions": rows,
-        "more_regions": left_out,
-        "replicas_known": any(region.replicas for region in regions),
+        "shards": rows,
+        "more_shards": plural(left_out, f"more {SHARD_FIELD}") if left_out else "",
+        "replicas_known": any(shard.replicas for shard in shards),
     }
 
 
@@ -363,19 +365,19 @@ def _latency_text(calls: Calls | None) -> str:
     return f"{span(calls.p50_ms * 1e6)} / {span(calls.p99_ms * 1e6)}"
 
 
-def _region_row(spec: TestSpec, names: Sequence[str], region: Region) -> Mapping[str, Any]:
+def _shard_row(spec: TestSpec, names: Sequence[str], shard: Shard) -> Mapping[str, Any]:
     """The nodes with a replica at each site, and whether each of them leads."""
     leader_texts = [
         f"{cut(leader.node, NAME_MAX)} from {clock(int(leader.at_s * 1e9))}"
-        for leader in region.leaders
+        for leader in shard.leaders
     ]
-    replicas = region.replicas
-    if not replicas and region.leader is not None:
-        replicas = {site_of(spec, region.leader): (region.leader,)}
+    replicas = shard.replicas
+    if not replicas and shard.leader is not None:
+        replicas = {site_of(spec, shard.leader): (shard.leader,)}
     return {
-        "region": "" if region.region is None else f"region {region.region}",
+        "name": "" if shard.number is None else f"{SHARD_FIELD} {shard.number}",
         "replicas": [
-            [(cut(node, NAME_MAX), node == region.leader) for node in replicas.get(name, ())]
+            [(cut(node, NAME_MAX), node == shard.leader) for node in replicas.get(name, ())]
             for name in names
         ],
         "led": ", ".join(leader_texts[-_LEADERS_MAX:]),

@@ -36,7 +36,7 @@ from splitbrain.results.compare import compare_runs, comparison_page
 from splitbrain.results.report.strips import fault_names
 from splitbrain.results.report.template import page_assets, resource, templates_of
 from splitbrain.results.serve.guards import Access, Guards, StoreFiles, media_type
-from splitbrain.results.serve.live_run import LiveRuns
+from splitbrain.results.serve.live_run import LiveRuns, StartWatch
 from splitbrain.results.store_index.entries import StoreEntry
 from splitbrain.results.store_index.index import SearchPage, StoreIndex
 from splitbrain.results.store_index.walk import check_run_links
@@ -54,12 +54,15 @@ class StoreViews:
     Args:
         store: the store's directory.
         index: the index of that store.
+        start_watch: checks the registers of a run while its live page is open.
     """
 
-    def __init__(self, store: Path, index: StoreIndex) -> None:
+    def __init__(
+        self, store: Path, index: StoreIndex, start_watch: StartWatch | None = None
+    ) -> None:
         self._files = StoreFiles(store)
         self._index = index
-        self._live_runs = LiveRuns()
+        self._live_runs = LiveRuns(start_watch)
         self._search_lock = Lock()
 
     def routes(self) -> list[Route]:

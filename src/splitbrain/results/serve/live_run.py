@@ -11,9 +11,9 @@ import contextlib
 import threading
 import time
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Final
+from typing import Final, Protocol
 
 import msgspec
 import numpy as np
@@ -36,8 +36,6 @@ from splitbrain.results.report.operation_charts import (
 from splitbrain.results.report.strips import Bins, Strip, fault_strip, ms, ticks_s
 from splitbrain.results.runs import read_spec
 from splitbrain.results.text import kind_text
-from splitbrain.runner import catalog
-from splitbrain.runner.stop_on_anomaly import AnomalyWatch, register_of
 
 Ints = npt.NDArray[np.int64]
 
@@ -189,6 +187,19 @@ _IDLE_S: Final = 30.0
 _RUNS_MAX: Final = 8
 
 
+class Watch(Protocol):
+    """A check of a run's registers that proceeds in the background while the history grows."""
+
+    def broken_key(self) -> str | None:
+        """The key that is not linearizable, if any.  Raises EOFError once the check has ended."""
+
+    def close(self) -> None: ...
+
+
+StartWatch = Callable[[TestSpec, Path], Watch | None]
+"""Starts the check of a run directory; returns None if that run cannot be checked before it ends."""
+
+
 class Notice(msgspec.Struct, frozen=True):
     """An event of the test, with its time."""
 
@@ -242,10 +253,12 @@ class LiveRun:
 
     Args:
         directory: the run's directory.  Files that do not exist yet are opened later.
+        start_watch: None if registers are not to be checked.
     """
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, start_watch: StartWatch | None = None) -> None:
         self._directory = directory
+        self._start_watch = start_watch
         self._lock = threading.Lock()
         self._spec: TestSpec | None = None
         self._history: GrowingFile[Op] | None = None
@@ -256,7 +269,7 @@ class LiveRun:
         self._faults: dict[str, list[Op]] = {}
         self._anomalies: deque[Notice] = deque(maxlen=_ANOMALIES_MAX)
         self._crashes: deque[Notice] = deque(maxlen=_ANOMALIES_MAX)
-        self._watch: AnomalyWatch | None = None
+        self._watch: Watch | None = None
         self.last_viewed_s = 0.0
 
     def close(self) -> None:
@@ -301,8 +314,8 @@ class LiveRun:
             self._history = GrowingFile(self._directory / "history.jsonl", Op)
         with contextlib.suppress(SplitbrainError):
             self._spec = read_spec(self._directory / "spec.json")
-            if self._history is not None and _has_registers(self._spec):
-                self._watch = AnomalyWatch(self._spec, self._directory)
+            if self._history is not None and self._start_watch is not None:
+                self._watch = self._start_watch(self._spec, self._directory)
 
     def _read_watch(self) -> None:
         if self._watch is None:
@@ -372,32 +385,18 @@ class LiveRun:
         return [faults, *strips] if faults is not None else strips
 
 
-def _has_registers(spec: TestSpec) -> bool:
-    """Whether the workload has registers that can be checked during the run.
-
-    Plug-ins that a spec names are not loaded, as the store may come from anybody.  They may have
-    replaced a built-in workload, so such a run is not checked at all.
-    """
-    if spec.load:
-        return False
-    try:
-        register_of(catalog.make_workload(spec, catalog.builtin()))
-    except SplitbrainError:
-        return False
-    return True
-
-
 class LiveRuns:
     """The running tests that somebody watches; one that nobody has viewed for a while is closed."""
 
-    def __init__(self) -> None:
+    def __init__(self, start_watch: StartWatch | None) -> None:
+        self._start_watch = start_watch
         self._lock = threading.Lock()
         self._runs: dict[Path, LiveRun] = {}
         self._timer: threading.Timer | None = None
 
     def follow(self, directory: Path) -> LiveRun:
         with self._lock:
-            run = self._runs.setdefault(directory, LiveRun(directory))
+            run = self._runs.setdefault(directory, LiveRun(directory, self._start_watch))
             run.last_viewed_s = time.monotonic()
             self._close_idle()
             return run

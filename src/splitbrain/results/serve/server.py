@@ -19,6 +19,7 @@ from splitbrain.env.http_server import listen, uvicorn_config
 from splitbrain.errors import HostError, RequestError
 from splitbrain.results.serve.application import StoreViews, application
 from splitbrain.results.serve.guards import TOKEN, Access, is_loopback
+from splitbrain.results.serve.live_run import StartWatch
 from splitbrain.results.store_index.index import StoreIndex
 
 _GRACE_S: Final = 1
@@ -49,6 +50,7 @@ def serve_store(
     token: str = "",
     allowed_hosts: Sequence[str] = (),
     announce: Callable[[ServerAddress], None],
+    start_watch: StartWatch,
 ) -> None:
     """Serve a store until SIGINT or SIGTERM.
 
@@ -60,6 +62,7 @@ def serve_store(
             machine can reach the server: then none is needed.
         allowed_hosts: further host names of the server, such as a proxy's.
         announce: called once the server listens, to tell the user its address.
+        start_watch: checks the registers of a run while its live page is open.
 
     Raises:
         RequestError: the store or the host does not exist.
@@ -87,7 +90,7 @@ def serve_store(
                 link=f"http://{host_name}:{port}/{query}", all_addresses=all_addresses
             )
         )
-        _serve(StoreViews(store, StoreIndex(store)), access, listener)
+        _serve(StoreViews(store, StoreIndex(store), start_watch), access, listener)
 
 
 def _serve(views: StoreViews, access: Access, listener: socket.socket) -> None:

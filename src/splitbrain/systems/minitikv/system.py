@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from splitbrain.checkers.replicas import REPLICAS
 from splitbrain.cluster.client.options import SAFE_WINDOW_MS
 from splitbrain.cluster.config import KNOBS, StoreConfig
 from splitbrain.cluster.pd.config import PD_KNOBS, PdConfig
@@ -22,6 +23,7 @@ from splitbrain.contracts.topology import replicas_of
 from splitbrain.env import Pacer
 from splitbrain.env.random import Random
 from splitbrain.errors import RequestError
+from splitbrain.history.history import History
 from splitbrain.systems.minitikv import resilience
 from splitbrain.systems.minitikv.client_steps import CLIENT_ACTIONS
 from splitbrain.systems.minitikv.knobs import drawn_knobs, drawn_options, world_options
@@ -259,6 +261,12 @@ class Minitikv(System):
 
     def world_options(self, spec: TestSpec, choices: Choices) -> Mapping[str, Scalar]:
         return world_options(spec, stores_of(spec), choices, SCALE)
+
+    def replica_nodes(self, history: History) -> Mapping[int, Sequence[str]]:
+        """The stores of each region, according to the last comparison of replicas."""
+        comparisons = (op for op in reversed(history) if op.f == REPLICAS and op.type == "ok")
+        regions = next((op.value for op in comparisons), None) or ()
+        return {each["region"]: [*each["roots"], *each["skipped"]] for each in regions}
 
     def schedule(self, name: str) -> Sequence[ScheduledFault]:
         """A directed schedule by name; KeyError if there is none."""
