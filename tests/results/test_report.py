@@ -18,7 +18,6 @@ from splitbrain.checkers.verdict import Anomaly, Result
 from splitbrain.history.history import History
 from splitbrain.history.op import NEMESIS, Op
 from splitbrain.results.report import ReportData, build, build_report, write_report
-from splitbrain.results.report import build as time_charts
 from splitbrain.results.report.frame import frame_of
 
 from .conftest import RUNS
@@ -223,8 +222,8 @@ def test_a_part_that_fails_is_told_and_costs_nothing_else(
         raise ZeroDivisionError("no picture today")
 
     for module, name in (
-        (time_charts.rate_charts, "rate_strip"), (time_charts.scatter, "timeline_strip"),
-        (build.cards, "cards_of"), (time_charts.embed, "pack"),
+        (build.operation_charts, "rate_strip"), (build.operation_charts, "timeline_strip"),
+        (build.cards, "cards_of"), (build.embed, "pack"),
     ):  # fmt: skip
         monkeypatch.setattr(module, name, fail)
     outline = Outline(build_report(recorded("stale-read")))

@@ -114,7 +114,7 @@ def test_clients_are_counted_where_they_stand_and_transactions_that_only_read_ap
 def test_replicas_are_told_by_site_and_who_led_in_which_order() -> None:
     first, second = shards(HISTORY, EVENTS)
     assert first == Shard(
-        number=1,
+        region=1,
         leader="<n4>",
         replicas={"dc1": ("<n4>",), "dc2": ("n2",), "dc3": ("n3",)},
         leaders=(Lead(at_s=0.01, node="n2"), Lead(at_s=0.65, node="<n4>")),
@@ -122,7 +122,7 @@ def test_replicas_are_told_by_site_and_who_led_in_which_order() -> None:
     assert (second.leader, second.replicas) == ("n1", {"dc1": ("n1",)})
     # Without a comparison of replicas only the leader is known.
     (region,) = shards(HISTORY[:-2], EVENTS)
-    assert (region.number, region.leader, region.replicas) == (None, "<n4>", {})
+    assert (region.region, region.leader, region.replicas) == (None, "<n4>", {})
     assert shards(HISTORY[:-2], ()) == ()
 
 
@@ -163,4 +163,4 @@ def test_a_stored_run_gets_its_sites_when_it_is_checked(tmp_path: Path) -> None:
     stored = msgspec.json.decode((directory / "result.json").read_bytes())
     assert [shard["region"] for shard in stored["regions"]] == [1, 7]
     assert result.sites == sites_of(SPEC, HISTORY)
-    assert result.shards == shards(HISTORY, EVENTS)
+    assert result.regions == shards(HISTORY, EVENTS)

@@ -210,7 +210,7 @@ SCHEMAS: Mapping[str, tuple[str, str, tuple[type, ...]]] = {
         (Comparison,),
     ),
 }
-_TYPES_BY_NAME: Mapping[str, type[msgspec.Struct]] = {
+_TYPES_BY_NAME: Mapping[str, type] = {
     kind.__name__: kind
     for kind in (
         Result, Anomaly, VerdictOutput, SeveralOutput, DrillOutput, ScenarioRecord, RunRecord,
@@ -233,7 +233,7 @@ def schema(name: str) -> dict[str, Any]:
     title, description, kinds = SCHEMAS[name]
     refs, definitions = msgspec.json.schema_components(kinds, ref_template="#/$defs/{name}")
     for kind, definition in definitions.items():
-        _describe_fields(definition, _TYPES_BY_NAME[kind])
+        describe(definition, _TYPES_BY_NAME[kind])
     text = json.dumps([refs, definitions])
     for kind, published in _PUBLISHED_NAMES.items():
         text = re.sub(rf'(?<=["/]){kind}(?=")', published, text)
@@ -247,15 +247,6 @@ def schema(name: str) -> dict[str, Any]:
         **top,
         "$defs": dict(sorted(definitions.items())),
     }
-
-
-def _describe_fields(definition: dict[str, Any], kind: type[msgspec.Struct]) -> None:
-    """Add the descriptions from the docstring, which names attributes instead of JSON keys."""
-    properties = definition["properties"]
-    fields = msgspec.structs.fields(kind)
-    definition["properties"] = {field.name: properties[field.encode_name] for field in fields}
-    describe(definition, kind)
-    definition["properties"] = properties
 
 
 def text_of(name: str) -> str:

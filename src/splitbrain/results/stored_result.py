@@ -80,13 +80,13 @@ class Shard(msgspec.Struct, frozen=True, kw_only=True):
     """A part of the data that has its own replicas and leader; all data if a system is not sharded.
 
     Attributes:
-        number: of the shard; None if the system does not report where its replicas are.
+        region: the number of the shard; None if the system does not report where its replicas are.
         leader: the node that led it at the end; None if unknown.
         replicas: by site, the nodes that held a replica at the end; empty if unknown.
         leaders: the nodes that became its leader, in order; the latest 100.
     """
 
-    number: int | None = msgspec.field(name=SHARD_FIELD)
+    region: int | None
     leader: str | None
     replicas: Mapping[str, tuple[str, ...]]
     leaders: tuple[Lead, ...]
@@ -113,7 +113,7 @@ class StoredResult(Result, frozen=True, kw_only=True):
 
     Attributes:
         sites: of a run in several sites: each, by name.
-        shards: of a run in several sites: the replicas and leaders of each shard.
+        regions: of a run in several sites: the replicas and leaders of each shard.
         tried_faults: of a simulated run that is invalid: faults without which it was repeated.
         sentence: the verdict in a sentence, as it was printed.
         server: the name and version of the tested servers, such as ``MariaDB 10.11.6``.
@@ -122,7 +122,7 @@ class StoredResult(Result, frozen=True, kw_only=True):
     """
 
     sites: Mapping[str, Site] = {}
-    shards: tuple[Shard, ...] = msgspec.field(default=(), name="regions")
+    regions: tuple[Shard, ...] = ()
     tried_faults: tuple[TriedFault, ...] = ()
     sentence: str = ""
     server: str = ""
@@ -150,7 +150,7 @@ def complete_result(
         # figures, names the mistake.
         with suppress(Exception):
             shards = shards_of(spec, with_defaults(system).replica_nodes(history), events)
-            return with_fields(result, sites=sites_of(spec, history), shards=shards)
+            return with_fields(result, sites=sites_of(spec, history), regions=shards)
     return result
 
 
@@ -227,7 +227,7 @@ def shards_of(
             site = site_of(spec, node)
             by_site[site] = (*by_site.get(site, ()), node)
         return Shard(
-            number=number,
+            region=number,
             leader=leads[-1].node if leads else None,
             replicas=dict(sorted(by_site.items())),
             leaders=tuple(leads[-LEADERS_MAX:]),

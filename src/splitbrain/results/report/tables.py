@@ -375,7 +375,7 @@ def _shard_row(spec: TestSpec, names: Sequence[str], shard: Shard) -> Mapping[st
     if not replicas and shard.leader is not None:
         replicas = {site_of(spec, shard.leader): (shard.leader,)}
     return {
-        "name": "" if shard.number is None else f"{SHARD_FIELD} {shard.number}",
+        "name": "" if shard.region is None else f"{SHARD_FIELD} {shard.region}",
         "replicas": [
             [(cut(node, NAME_MAX), node == shard.leader) for node in replicas.get(name, ())]
             for name in names
