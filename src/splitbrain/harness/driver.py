@@ -27,10 +27,9 @@ from splitbrain.checkers.earned import OVERDUE
 from splitbrain.checkers.invariants import BROKEN
 from splitbrain.contracts.generator import Generator
 from splitbrain.contracts.nemesis import FaultPackage
-from splitbrain.contracts.seen import NodeCrash
 from splitbrain.contracts.spec import ScheduledFault
 from splitbrain.contracts.test import Recorder, Test
-from splitbrain.contracts.testbed import RunInfo
+from splitbrain.contracts.testbed import NodeCrash, RunInfo
 from splitbrain.errors import HarnessError, SplitbrainError
 from splitbrain.harness.catch_up import catch_up_rounds
 from splitbrain.harness.context import thread_bit

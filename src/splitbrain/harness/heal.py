@@ -6,8 +6,7 @@ import asyncio
 from collections.abc import Awaitable, Mapping, Sequence
 from typing import Any
 
-from splitbrain.contracts.seen import NodeCrash
-from splitbrain.contracts.testbed import Node, Testbed
+from splitbrain.contracts.testbed import Node, NodeCrash, Testbed
 from splitbrain.errors import NodeFailed
 from splitbrain.history.op import Op
 

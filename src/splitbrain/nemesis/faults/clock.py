@@ -14,9 +14,9 @@ from functools import partial
 
 from splitbrain.contracts.fault import Fault, Limit, Proof
 from splitbrain.contracts.option import Option
-from splitbrain.contracts.seen import Observation
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.test import World
+from splitbrain.contracts.testbed import Observation
 from splitbrain.env.random import Stream
 from splitbrain.nemesis.base import Act, Draft, Outcome, gather_in_order, resolve_targets
 from splitbrain.nemesis.bundled import BundledFamily, Description

@@ -13,7 +13,7 @@ import msgspec
 
 from splitbrain.checkers.bands import IDLENESS
 from splitbrain.contracts.fault import Proof
-from splitbrain.contracts.seen import Observation
+from splitbrain.contracts.testbed import Observation
 from splitbrain.env.random import Stream
 from splitbrain.nemesis.base import Act, Draft, Outcome, gather_in_order, resolve_targets
 from splitbrain.nemesis.bundled import BundledFamily, Description

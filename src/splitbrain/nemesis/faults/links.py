@@ -18,7 +18,7 @@ from typing import Any, ClassVar
 import msgspec
 
 from splitbrain.contracts.fault import Cut, Fault, Proof, Shape
-from splitbrain.contracts.seen import LinkCount
+from splitbrain.contracts.testbed import LinkCount
 from splitbrain.contracts.topology import distance_ms
 from splitbrain.env.random import Stream
 from splitbrain.nemesis import cluster_view

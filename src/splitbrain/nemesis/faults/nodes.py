@@ -11,7 +11,7 @@ from functools import partial
 
 from splitbrain.checkers.bands import IDLENESS
 from splitbrain.contracts.fault import Proof
-from splitbrain.contracts.seen import LostData
+from splitbrain.contracts.testbed import LostData
 from splitbrain.env.random import Stream
 from splitbrain.nemesis.base import Act, Draft, Outcome, gather_in_order
 from splitbrain.nemesis.bundled import BundledFamily, Description

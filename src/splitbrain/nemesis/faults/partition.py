@@ -17,8 +17,8 @@ from typing import Any
 
 from splitbrain.contracts.fault import Cut, Fault, Proof
 from splitbrain.contracts.option import Option
-from splitbrain.contracts.seen import LinkCount
 from splitbrain.contracts.test import World
+from splitbrain.contracts.testbed import LinkCount
 from splitbrain.env.random import Stream
 from splitbrain.errors import HarnessError, UnknownName
 from splitbrain.nemesis.base import (

@@ -14,9 +14,16 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from splitbrain.contracts.fault import DISK_FAULTS, Cut, Fault, Shape
-from splitbrain.contracts.seen import ExecResult, LinkCount, NodeCrash, NodeState, Observation
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.testbed import Links, Program
+from splitbrain.contracts.testbed import (
+    ExecResult,
+    LinkCount,
+    Links,
+    NodeCrash,
+    NodeState,
+    Observation,
+    Program,
+)
 from splitbrain.env import Caller
 from splitbrain.errors import UnknownName
 from splitbrain.substrates.agent.firewall import State, chains_of, restore_text

@@ -30,8 +30,7 @@ from typing import Any, Protocol
 
 import msgspec
 
-from splitbrain.contracts.seen import ExecResult
-from splitbrain.contracts.testbed import Program, RunInfo
+from splitbrain.contracts.testbed import ExecResult, Program, RunInfo
 from splitbrain.errors import HostError
 from splitbrain.substrates.docker.agents import why_foreign
 from splitbrain.substrates.docker.engine import Engine

@@ -25,9 +25,8 @@ from typing import Any
 import msgspec
 
 from splitbrain.contracts.fault import Cut, Shape, combined
-from splitbrain.contracts.seen import LinkCount
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.testbed import RunInfo
+from splitbrain.contracts.testbed import LinkCount, RunInfo
 from splitbrain.contracts.topology import distance_ms, jitter_ms, site_of
 from splitbrain.env.random import Random
 from splitbrain.errors import UnknownName, Unsupported

@@ -38,8 +38,7 @@ from typing import Any, Protocol
 import msgspec
 
 from splitbrain.contracts.fault import Cut, Shape, combined
-from splitbrain.contracts.seen import LinkCount
-from splitbrain.contracts.testbed import RunInfo
+from splitbrain.contracts.testbed import LinkCount, RunInfo
 from splitbrain.env.random import Random
 from splitbrain.errors import HostError, UnknownName, Unsupported
 from splitbrain.substrates.agent.datagrams import (

@@ -19,8 +19,7 @@ import os
 from collections.abc import AsyncIterator, Mapping
 from typing import TYPE_CHECKING, Any
 
-from splitbrain.contracts.seen import LostData
-from splitbrain.contracts.testbed import Program, RunInfo
+from splitbrain.contracts.testbed import LostData, Program, RunInfo
 from splitbrain.errors import HostError
 
 if TYPE_CHECKING:

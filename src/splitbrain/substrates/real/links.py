@@ -13,8 +13,7 @@ from typing import Any
 import msgspec
 
 from splitbrain.contracts.fault import Cut, Shape
-from splitbrain.contracts.seen import LinkCount
-from splitbrain.contracts.testbed import RunInfo
+from splitbrain.contracts.testbed import LinkCount, RunInfo
 
 CLIENT = "client"
 """The name of all our clients as an end of a link."""

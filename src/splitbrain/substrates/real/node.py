@@ -22,8 +22,15 @@ from typing import Any, Generic, TypeVar
 
 import msgspec
 
-from splitbrain.contracts.seen import ExecResult, LostData, NodeCrash, NodeState, Observation
-from splitbrain.contracts.testbed import Program, RunInfo
+from splitbrain.contracts.testbed import (
+    ExecResult,
+    LostData,
+    NodeCrash,
+    NodeState,
+    Observation,
+    Program,
+    RunInfo,
+)
 from splitbrain.env.control import control_call
 from splitbrain.errors import HarnessError, HostError, NodeFailed, Unsupported
 from splitbrain.substrates.real.disk import NodeDisk

@@ -12,8 +12,7 @@ from pathlib import Path
 
 import msgspec
 
-from splitbrain.contracts.seen import ExecResult
-from splitbrain.contracts.testbed import Program, RunInfo
+from splitbrain.contracts.testbed import ExecResult, Program, RunInfo
 from splitbrain.errors import HostError
 from splitbrain.substrates.real.disk import LocalDisk, needs_disk
 from splitbrain.substrates.real.node import Host, Instance, Paths, ProcessState, write_files

@@ -27,9 +27,8 @@ import msgspec
 
 from splitbrain.contracts.fault import Fault
 from splitbrain.contracts.option import Options, option
-from splitbrain.contracts.seen import NodeCrash
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.testbed import Links, Net, RunInfo
+from splitbrain.contracts.testbed import Links, Net, NodeCrash, RunInfo
 from splitbrain.env import Caller
 from splitbrain.env.nesting import decode_json
 from splitbrain.errors import HostError, UnknownName

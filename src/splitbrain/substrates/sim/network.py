@@ -32,7 +32,7 @@ from typing import Any, Protocol
 import msgspec
 
 from splitbrain.contracts.fault import Cut, Shape, combined
-from splitbrain.contracts.seen import LinkCount
+from splitbrain.contracts.testbed import LinkCount
 from splitbrain.env.random import Draws, Random
 from splitbrain.errors import HarnessError
 from splitbrain.substrates.sim.loop import SimLoop

@@ -21,8 +21,14 @@ from typing import Any, TextIO
 
 import msgspec
 
-from splitbrain.contracts.seen import ExecResult, NodeCrash, NodeState, Observation
-from splitbrain.contracts.testbed import EventSink, Program
+from splitbrain.contracts.testbed import (
+    EventSink,
+    ExecResult,
+    NodeCrash,
+    NodeState,
+    Observation,
+    Program,
+)
 from splitbrain.env import Clock, Disk, DiskDone, Shell, Transport
 from splitbrain.env.disk_metrics import MeteredDisk
 from splitbrain.env.places import Visits

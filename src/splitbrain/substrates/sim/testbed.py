@@ -18,9 +18,8 @@ from typing import Any, TypeVar
 import msgspec
 
 from splitbrain.contracts.fault import Fault
-from splitbrain.contracts.seen import NodeCrash
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.testbed import UNCAUGHT, Links, Program, RunInfo
+from splitbrain.contracts.testbed import UNCAUGHT, Links, NodeCrash, Program, RunInfo
 from splitbrain.contracts.topology import distance_ms, jitter_ms
 from splitbrain.env import Env, Shell
 from splitbrain.env.places import watch

@@ -27,7 +27,7 @@ from typing import Any, TypeVar
 import msgspec
 import paramiko
 
-from splitbrain.contracts.seen import ExecResult
+from splitbrain.contracts.testbed import ExecResult
 from splitbrain.errors import HostError
 from splitbrain.substrates.ssh.configuration import read_configuration
 from splitbrain.substrates.ssh.hosts import Entry

@@ -23,8 +23,7 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.contracts.seen import ExecResult
-from splitbrain.contracts.testbed import Program, RunInfo
+from splitbrain.contracts.testbed import ExecResult, Program, RunInfo
 from splitbrain.errors import HostError, NotInstalled
 from splitbrain.substrates.package_tree import unpack_tar
 from splitbrain.substrates.packets.addresses import further_ports
