@@ -15,10 +15,9 @@ import time
 from pathlib import Path
 from typing import Any
 
-from splitbrain.contracts.journal import NullJournal
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.test import Test
-from splitbrain.contracts.testbed import RunInfo
+from splitbrain.contracts.testbed import NullJournal, RunInfo
 from splitbrain.contracts.workload import Workload
 from splitbrain.env.random import Random
 from splitbrain.harness.driver import run_test

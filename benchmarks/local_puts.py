@@ -32,10 +32,9 @@ from pathlib import Path
 
 import msgspec
 
-from splitbrain.contracts.journal import NullJournal
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import RunningSystem
-from splitbrain.contracts.testbed import RunInfo, Testbed
+from splitbrain.contracts.testbed import NullJournal, RunInfo, Testbed
 from splitbrain.env import Pacer
 from splitbrain.env.random import Random
 from splitbrain.env.real import RealPacer

@@ -20,9 +20,8 @@ from splitbrain.cluster.config import StoreConfig
 from splitbrain.cluster.messages.pd import GetRegion
 from splitbrain.cluster.pd.config import PdConfig
 from splitbrain.cluster.rpc.grpc_caller import GrpcCaller
-from splitbrain.contracts.journal import NullJournal
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.testbed import Node, RunInfo, Testbed
+from splitbrain.contracts.testbed import Node, NullJournal, RunInfo, Testbed
 from splitbrain.env.random import Random
 from splitbrain.env.real import RealPacer
 from splitbrain.errors import Definite, Undetermined

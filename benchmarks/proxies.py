@@ -9,9 +9,8 @@ import asyncio
 import contextlib
 import time
 
-from splitbrain.contracts.journal import NullJournal
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.testbed import RunInfo
+from splitbrain.contracts.testbed import NullJournal, RunInfo
 from splitbrain.env.random import Random
 from splitbrain.substrates.proxy.client import Proxies
 from splitbrain.substrates.proxy.messages import Flow, LinkSpec, LinkState

@@ -14,9 +14,8 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.contracts.journal import NullJournal
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.testbed import Program, RunInfo
+from splitbrain.contracts.testbed import NullJournal, Program, RunInfo
 from splitbrain.env import Env
 from splitbrain.env.random import Random
 from splitbrain.substrates.sim import SimSubstrate

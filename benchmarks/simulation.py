@@ -21,9 +21,8 @@ from pathlib import Path
 
 import msgspec
 
-from splitbrain.contracts.journal import NullJournal
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.testbed import RunInfo
+from splitbrain.contracts.testbed import NullJournal, RunInfo
 from splitbrain.env.random import Random
 from splitbrain.harness.driver import MemoryRecorder, run_test
 from splitbrain.runner import catalog as catalogs

@@ -29,9 +29,8 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from splitbrain.contracts.fault import Fault
-from splitbrain.contracts.journal import NullJournal
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.testbed import Program, RunInfo, Substrate, Testbed
+from splitbrain.contracts.testbed import NullJournal, Program, RunInfo, Substrate, Testbed
 from splitbrain.env.random import Random
 from splitbrain.errors import SplitbrainError
 from splitbrain.harness.setup import LoopPacer

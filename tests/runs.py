@@ -5,10 +5,9 @@ from __future__ import annotations
 import os
 from typing import Any
 
-from splitbrain.contracts.journal import NullJournal
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.test import Test
-from splitbrain.contracts.testbed import RunInfo
+from splitbrain.contracts.testbed import NullJournal, RunInfo
 from splitbrain.env.random import Random
 from splitbrain.harness.driver import MemoryRecorder, run_test
 

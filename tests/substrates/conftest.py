@@ -19,9 +19,15 @@ from typing import Any
 import pytest
 
 from splitbrain.contracts.fault import Fault
-from splitbrain.contracts.journal import Journal, NullJournal
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.testbed import Program, RunInfo, Substrate, Testbed
+from splitbrain.contracts.testbed import (
+    Journal,
+    NullJournal,
+    Program,
+    RunInfo,
+    Substrate,
+    Testbed,
+)
 from splitbrain.errors import SplitbrainError
 from splitbrain.substrates.local import LocalSubstrate
 from tests.runs import run_info

@@ -8,11 +8,10 @@ from typing import Any, Protocol
 import msgspec
 
 from splitbrain.contracts.fault import DISK_FAULTS, Fault, Limit
-from splitbrain.contracts.journal import Journal
 from splitbrain.contracts.nemesis import FaultPackage
 from splitbrain.contracts.spec import ScheduledFault, TestSpec
 from splitbrain.contracts.system import RunningSystem, System
-from splitbrain.contracts.testbed import EventSink, RunInfo, Substrate, Testbed
+from splitbrain.contracts.testbed import EventSink, Journal, RunInfo, Substrate, Testbed
 from splitbrain.contracts.workload import Workload
 from splitbrain.env.random import Random
 from splitbrain.history.op import Op

@@ -14,8 +14,8 @@ import msgspec
 
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.verdict import Result
-from splitbrain.contracts.journal import NullJournal
 from splitbrain.contracts.spec import ScheduledFault, TestSpec
+from splitbrain.contracts.testbed import NullJournal
 from splitbrain.errors import Unsupported
 from splitbrain.harness.driver import run_test
 from splitbrain.history.history import History

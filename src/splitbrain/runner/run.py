@@ -22,10 +22,10 @@ import msgspec
 from splitbrain.checkers.bands import fault_bands, overlap
 from splitbrain.checkers.phases import phase_marks
 from splitbrain.checkers.verdict import INVALID, Result, Verdict
-from splitbrain.contracts.journal import Journal, NullJournal
 from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.test import Test
+from splitbrain.contracts.testbed import Journal, NullJournal
 from splitbrain.env.signals import Signals
 from splitbrain.errors import BadOperation, CannotError, HarnessError
 from splitbrain.harness.driver import RunOutcome, run_test
