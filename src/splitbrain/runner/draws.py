@@ -12,9 +12,8 @@ from collections.abc import Mapping
 
 import msgspec
 
-from splitbrain.contracts.choices import Choices
 from splitbrain.contracts.spec import Scalar, TestSpec
-from splitbrain.contracts.system import System
+from splitbrain.contracts.system import Choices, System
 from splitbrain.env.random import Random
 from splitbrain.errors import Unsupported
 from splitbrain.nemesis import described

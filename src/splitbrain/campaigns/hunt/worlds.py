@@ -10,10 +10,9 @@ from collections.abc import Iterator, Mapping, Sequence
 
 import msgspec
 
-from splitbrain.contracts.choices import Choices
 from splitbrain.contracts.option import words_of
 from splitbrain.contracts.spec import Scalar, TestSpec
-from splitbrain.contracts.system import System
+from splitbrain.contracts.system import Choices, System
 from splitbrain.env.random import Random
 from splitbrain.errors import RequestError, UnknownName, Unsupported
 from splitbrain.nemesis import described

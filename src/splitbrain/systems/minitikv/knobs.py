@@ -11,8 +11,8 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from splitbrain.cluster.config import StoreConfig
-from splitbrain.contracts.choices import Choices
 from splitbrain.contracts.spec import Scalar, TestSpec
+from splitbrain.contracts.system import Choices
 from splitbrain.env.random import Random
 
 _ODD_SHARE = 0.25

@@ -13,11 +13,10 @@ from splitbrain.cluster.config import KNOBS, StoreConfig
 from splitbrain.cluster.pd.config import PD_KNOBS, PdConfig
 from splitbrain.cluster.places import PLACES
 from splitbrain.cluster.storage.logfile import LOG_FILE
-from splitbrain.contracts.choices import Choices
 from splitbrain.contracts.fault import Fault, Limit
 from splitbrain.contracts.option import MOST, Option
 from splitbrain.contracts.spec import Scalar, ScheduledFault, TestSpec
-from splitbrain.contracts.system import Bug, RunningSystem, System
+from splitbrain.contracts.system import Bug, Choices, RunningSystem, System
 from splitbrain.contracts.testbed import Testbed
 from splitbrain.contracts.topology import replicas_of
 from splitbrain.env import Pacer
