@@ -9,7 +9,7 @@ from pathlib import Path
 
 from splitbrain.campaigns.hunt.records import Records
 from splitbrain.campaigns.hunt.selftest import trial_of
-from splitbrain.contracts.durations import duration_words
+from splitbrain.contracts.settings import duration_words
 from splitbrain.results.hunts import Trial
 from splitbrain.results.text import plural
 

@@ -21,7 +21,7 @@ from splitbrain.commands.drill.words import (
     summary,
 )
 from splitbrain.commands.live import LiveLine
-from splitbrain.contracts.durations import duration_words
+from splitbrain.contracts.settings import duration_words
 
 
 def print_plan(plan: Plan, *, as_json: bool, jobs: int = 1) -> None:

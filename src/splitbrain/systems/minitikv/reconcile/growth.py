@@ -37,7 +37,7 @@ from splitbrain.cluster.messages.region import Epoch, Peer, PeerRole, Region
 from splitbrain.cluster.pd.cluster import Cluster
 from splitbrain.cluster.pd.config import PdConfig
 from splitbrain.cluster.pd.state import Change, PdState, SaveRegions
-from splitbrain.contracts.durations import size_bytes
+from splitbrain.contracts.settings import size_bytes
 from splitbrain.env.random import Random
 from splitbrain.systems.minitikv.reconcile import plan
 from splitbrain.systems.minitikv.reconcile.loop import Reconciler

@@ -11,7 +11,7 @@ from typing import Any, Protocol
 
 import msgspec
 
-from splitbrain.contracts.durations import duration_words
+from splitbrain.contracts.settings import duration_words
 from splitbrain.errors import CannotError
 from splitbrain.systems.minitikv.reconcile.plan import Step, next_step, status
 from splitbrain.systems.minitikv.reconcile.rules import Elasticity

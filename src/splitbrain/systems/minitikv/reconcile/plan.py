@@ -23,7 +23,7 @@ from typing import Literal, TypeAlias
 
 import msgspec
 
-from splitbrain.contracts.durations import duration_words
+from splitbrain.contracts.settings import duration_words
 from splitbrain.systems.minitikv.reconcile.spec import ClusterSpec
 from splitbrain.systems.minitikv.reconcile.state import ClusterState, DriverState, StoreState
 

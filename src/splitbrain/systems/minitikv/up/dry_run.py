@@ -7,7 +7,7 @@ from pathlib import Path
 
 import msgspec
 
-from splitbrain.contracts.durations import size_words
+from splitbrain.contracts.settings import size_words
 from splitbrain.systems.minitikv.reconcile.growth import simulate
 from splitbrain.systems.minitikv.reconcile.loop import rehearse
 from splitbrain.systems.minitikv.reconcile.nodes import spares, store_names
