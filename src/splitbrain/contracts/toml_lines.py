@@ -12,9 +12,11 @@ recognises strings (also multi-line ones), comments, brackets and headers, but n
 
 from __future__ import annotations
 
+import inspect
 import re
 import tomllib
 from collections.abc import Mapping
+from typing import Any
 
 TomlPath = tuple[str | int, ...]
 """Keys and, within arrays of tables, indices from 0."""
@@ -105,3 +107,22 @@ class _Scan:
             if path in self._arrays:
                 path = (*path, self._arrays[path])
         return path
+
+
+def describe(definition: dict[str, Any], kind: type) -> None:
+    """Add to each property of a JSON schema what the docstring of its class says of it."""
+    descriptions: dict[str, str] = {}
+    for base in reversed(kind.__mro__):
+        summary, _, attributes = (inspect.getdoc(base) or "").partition("\nAttributes:\n")
+        descriptions |= re.findall(
+            r"^    (\w+): (.*(?:\n {8}.*)*)", attributes, flags=re.MULTILINE
+        )
+    definition["description"] = _one_line(summary)
+    for name, property_schema in definition.get("properties", {}).items():
+        if name in descriptions:
+            property_schema["description"] = _one_line(descriptions[name])
+
+
+def _one_line(text: str) -> str:
+    """Text of a docstring on one line, in the terms of JSON."""
+    return " ".join(text.split()).replace("``", "`").replace("None", "null")
