@@ -28,8 +28,8 @@ from typing import Any, Literal
 import msgspec
 
 from splitbrain.checkers.verdict import Anomaly, Result, Verdict
+from splitbrain.contracts.documents import describe
 from splitbrain.contracts.spec import LeftOut, ScheduledFault, ScriptedOperation, TestSpec
-from splitbrain.contracts.toml_lines import describe
 from splitbrain.results.bands import Application
 from splitbrain.results.compare.record import (
     AnomalyDifference,

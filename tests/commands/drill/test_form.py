@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 from splitbrain.campaigns.drill.form import MalformedDrill
 from splitbrain.campaigns.drill.matrix import Catalogs, Drill, read_drill
 from splitbrain.campaigns.drill.plan import make_plan
-from splitbrain.contracts.toml_lines import line_index
+from splitbrain.contracts.documents import line_index
 
 Write = Callable[[str], Path]
 CATALOGS = Catalogs()

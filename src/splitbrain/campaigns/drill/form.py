@@ -46,8 +46,8 @@ from typing import Annotated, Any
 import msgspec
 from msgspec import Meta
 
+from splitbrain.contracts.documents import TomlPath, line_index, line_of
 from splitbrain.contracts.settings import DEFAULTS, SETTINGS, Amount, StrTuple, convert
-from splitbrain.contracts.toml_lines import TomlPath, line_index, line_of
 from splitbrain.env.nesting import parse_toml
 from splitbrain.errors import RequestError, UnknownName
 from splitbrain.history.text import read_text

@@ -22,7 +22,7 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.contracts.toml_lines import line_index, line_of
+from splitbrain.contracts.documents import line_index, line_of
 from splitbrain.env.nesting import parse_toml
 from splitbrain.errors import HostError, MalformedFile
 from splitbrain.history.text import read_text

@@ -45,9 +45,9 @@ from splitbrain.campaigns.drill.matrix import (
     missing_systems,
     scenarios_of,
 )
+from splitbrain.contracts.documents import TomlPath, line_of
 from splitbrain.contracts.settings import convert
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.toml_lines import TomlPath, line_of
 from splitbrain.errors import UnknownName
 from splitbrain.results.experiment.record import EXPERIMENTS, Condition
 from splitbrain.results.measurements import FIGURES, GAUGE, figure_of

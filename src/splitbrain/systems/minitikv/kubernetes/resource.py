@@ -11,7 +11,7 @@ from typing import Any, get_args
 
 import msgspec
 
-from splitbrain.contracts.toml_lines import describe
+from splitbrain.contracts.documents import describe
 from splitbrain.systems.minitikv.kubernetes.names import CLUSTER_NAME, NAME_LENGTH_MAX
 from splitbrain.systems.minitikv.kubernetes.spec import (
     QUANTITY,

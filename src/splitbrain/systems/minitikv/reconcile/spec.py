@@ -43,8 +43,8 @@ import msgspec
 from msgspec import Meta
 
 from splitbrain.cluster.client.options import TxnOptions
+from splitbrain.contracts.documents import TomlPath, line_index, line_of
 from splitbrain.contracts.settings import duration_s, size_bytes
-from splitbrain.contracts.toml_lines import TomlPath, line_index, line_of
 from splitbrain.env.nesting import parse_toml
 from splitbrain.errors import MalformedFile, RequestError
 from splitbrain.history.text import read_text

@@ -12,7 +12,7 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.contracts.toml_lines import line_index, line_of
+from splitbrain.contracts.documents import line_index, line_of
 from splitbrain.env.nesting import decode_record
 from splitbrain.errors import MalformedFile, RequestError
 from splitbrain.history.text import read_text
