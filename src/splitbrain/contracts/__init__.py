@@ -1,5 +1,9 @@
-"""Frozen data and Protocols that the rooms above agree on; nothing here does anything.
+"""The data types and protocols that the layers above share.
 
-spec: a test as data.  fault: kinds of faults.  testbed: what a substrate gives.  generator:
-operations to come.  workload, nemesis, system: the plug-ins.  test: a resolved test.
+spec, settings    a test as data, and the arguments that describe one
+option            typed options; shared_options has those that several layers read
+test              a test whose names have been resolved to objects
+system, workload, generator, fault, testbed    what each kind of plugin implements and receives
+discovery         finds the bundled plugins
+documents         line numbers in TOML files, and descriptions in JSON schemas
 """

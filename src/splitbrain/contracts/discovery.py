@@ -8,6 +8,7 @@ belong to one system are declared in its package, or in the modules of its subpa
 from __future__ import annotations
 
 import pkgutil
+import sys
 from collections.abc import Iterable, Iterator, Mapping
 from functools import cache
 from importlib import import_module
@@ -36,9 +37,11 @@ class Table(Mapping[str, T]):
 
     def __getitem__(self, name: str) -> T:
         if name not in self._found:
-            # Most entries are in a module of the same name.
-            first = self._generic_modules() if self._packages else _systems()
-            namesakes = [module for module in first if _title(module) == name]
+            # Most workloads, substrates and systems are in a module of the same name.
+            package, *others = self._packages or ("systems",)
+            namesakes = [
+                each for each in _children(package) if _title(each) == name and not others
+            ]
             for module in chain(namesakes, self._modules(_systems())):
                 if name in (entries := self._entries(module)):
                     self._found[name] = entries[name]
@@ -60,11 +63,18 @@ class Table(Mapping[str, T]):
         modules = self._modules(each for each in _systems() if _title(each) == system)
         return {name: entry for each in modules for name, entry in self._entries(each).items()}
 
-    def _generic_modules(self) -> Iterator[str]:
-        return chain.from_iterable(map(_children, self._packages))
+    def imported(self) -> set[str]:
+        """All names except those of the ``ON_DEMAND`` systems that have not been imported."""
+        systems = [
+            each
+            for each in _systems()
+            if each not in ON_DEMAND or f"splitbrain.{each}" in sys.modules
+        ]
+        return {name for module in self._modules(systems) for name in self._entries(module)}
 
     def _modules(self, systems: Iterable[str]) -> Iterator[str]:
-        yield from self._generic_modules()
+        for package in self._packages:
+            yield from _children(package)
         subpackages = {_title(package) for package in self._packages}
         for system in systems:
             yield system

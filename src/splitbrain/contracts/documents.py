@@ -1,7 +1,7 @@
-r"""The line of each key in a TOML file, which ``tomllib`` does not give.
+r"""Support for the documents that users write and read: TOML files and JSON schemas.
 
-``tomllib`` has parsed the text before, so it is well-formed, and a small scanner is enough.  It
-recognises strings (also multi-line ones), comments, brackets and headers, but no values.
+``tomllib`` does not report the line of a key, which error messages need.  It has already parsed the
+text, so a small scanner is enough: it recognises strings, comments, brackets and headers.
 
     >>> lines = line_index('name = "x"\n\n[[scenario]]\nseeds = [\n  1,\n]\non = "sim"\n')
     >>> lines[("scenario", 0)], lines[("scenario", 0, "seeds")], lines[("scenario", 0, "on")]

@@ -49,27 +49,31 @@ _BOOLEANS: Final = {
     **dict.fromkeys(("false", "no", "off", "0"), False),
 }
 
-_NAMES: Final = """
-    accounts answered-share assertions-off balance-leaders balance-regions check
-    check-seconds clients commit-path compose containers converge-seconds cpus cut-mode
-    drift election-timeouts endpoints entries-per-append first-stores follow-leader gc-keys
-    gc-life-s gc-poll-s group-size hosts id-block image inflight isolation joint-changes
-    keep-data key-life keys leader-tolerance lease-reads linearizable location-labels
-    lock-ttl-ms locking-reads max-entry-bytes max-pending memory merge-bytes merge-keys
-    merge-pause-s op-timeout opening ops-per-key-max ops-per-key-min overdraft packets pd
-    pd-snapshot-every port port-base promise proxies publish quiet read-from read-share
-    ready-seconds recovery-seconds region-heartbeat-s region-tolerance remote-dir replicas
-    route safe-ts-s scale shapes share-client sim-delay-ms sim-fsync-ms sim-jitter-ms
-    sim-order site-delay-ms slow-apply-ms slow-commit-ms snapshot-every snapshot-tail spares
-    split-bytes split-keys staleness-bound store-down-s targets tries tso-window-s
-    txn-length txn-limit-s txn-mode unproven-share values
+_FIRST_CHECKED = """
+    accounts answered-share check check-seconds commit-path converge-seconds drift follow-leader
+    group-size isolation key-life keys linearizable locking-reads op-timeout opening
+    ops-per-key-max ops-per-key-min overdraft port-base promise quiet read-from read-share
+    ready-seconds recovery-seconds route scale shapes site-delay-ms staleness-bound targets tries
+    txn-length txn-mode unproven-share values
 """
-FIRST: Final = frozenset(_NAMES.split())
-"""The options that splitbrain has had from the first release on.
+_FIRST_UNCHECKED = """
+    assertions-off balance-leaders balance-regions clients compose containers cpus cut-mode
+    election-timeouts endpoints entries-per-append first-stores gc-keys gc-life-s gc-poll-s hosts
+    id-block image inflight joint-changes keep-data leader-tolerance lease-reads location-labels
+    lock-ttl-ms max-entry-bytes max-pending memory merge-bytes merge-keys merge-pause-s packets pd
+    pd-snapshot-every port proxies publish region-heartbeat-s region-tolerance remote-dir replicas
+    safe-ts-s share-client sim-delay-ms sim-fsync-ms sim-jitter-ms sim-order slow-apply-ms
+    slow-commit-ms snapshot-every snapshot-tail spares split-bytes split-keys store-down-s
+    tso-window-s txn-limit-s
+"""
+FIRST: Final = frozenset((_FIRST_CHECKED + _FIRST_UNCHECKED).split())
+"""The options of the first release.
 
-If a plug-in declares one of them, it replaces the description, and splitbrain still uses the value.
-Plug-ins may have taken any other name before splitbrain did, so only the plug-in uses such an option.
+If a plugin declares one of them, it replaces the description, and splitbrain still uses the value.
+A plugin may have taken any other name before splitbrain did, so only the plugin sees such an option.
 """
+FIRST_CHECKED: Final = frozenset(_FIRST_CHECKED.split())
+"""The options that keep their allowed values if a plugin declares them by a description alone."""
 
 
 def words_of(value: object) -> tuple[str, ...]:
@@ -138,11 +142,35 @@ class Option(msgspec.Struct, frozen=True, kw_only=True):
         >>> Option(words="keys in use at once", default=6).told()
         'keys in use at once (6)'
         """
-        if self.default in (None, ""):
-            return self.words
-        value = self.default
-        default_text = f"{value:g}" if isinstance(value, float) else str(value).lower()
-        return f"{self.words} ({default_text})"
+        return f"{self.words} ({self.default_text()})" if self.default_text() else self.words
+
+    def default_text(self) -> str:
+        """The default as it is written on the command line; empty if there is none."""
+        match self.default:
+            case None:
+                return ""
+            case bool():
+                return str(self.default).lower()
+            case float():
+                return f"{self.default:g}"
+            case tuple():
+                return ",".join(self.default)
+        return str(self.default)
+
+    def values_text(self) -> str:
+        """The allowed values, for documentation.
+
+        >>> Option(words="", between=(1, math.inf), whole=True).values_text()
+        'integer of at least 1'
+        """
+        if self.some_of:
+            return f"one or more of {', '.join(self.some_of)}"
+        if self.one_of:
+            *others, last = filter(None, self.one_of)
+            return f"{', '.join(others)} or {last}" if others else last
+        if self.between is not None:
+            return f"{'integer' if self.whole else 'number'} {self._range()}"
+        return {str: "text", tuple: "comma-separated list"}.get(self.type, "any value")
 
     def check(self, name: str, value: Any) -> None:
         """Refuse (RequestError) a value that this option, called ``name``, does not accept."""
@@ -159,12 +187,12 @@ class Option(msgspec.Struct, frozen=True, kw_only=True):
         if self.between is not None:
             least, most = self.between
             number = value if isinstance(value, int | float) else math.nan
-            fits = isinstance(value, int) or not self.whole
-            if isinstance(value, bool) or not fits or not least <= number <= most:
+            # ``convert`` turns 1e6 into an int, but an option without a type is used as given.
+            is_whole = isinstance(value, int) or (self.type is int and number % 1 == 0)
+            fits = least <= number <= most and (is_whole or not self.whole)
+            if isinstance(value, bool) or not fits:
                 noun = "a whole number" if self.whole else "a number"
-                raise RequestError(
-                    f"option {name}={value}: {noun} from {least:.7g} to {most:.7g} is needed"
-                )
+                raise RequestError(f"option {name}={value}: {noun} {self._range()} is needed")
 
     def convert(self, name: str, value: Any) -> Any:
         """The value in the option's type.  Ranges are not checked, so that stored runs still open."""
@@ -180,6 +208,14 @@ class Option(msgspec.Struct, frozen=True, kw_only=True):
         except (KeyError, ValueError, OverflowError):
             expected = "one of true, false" if self.type is bool else "a number"
             raise RequestError(f"option {name}={value}: {expected} is needed") from None
+
+    def _range(self) -> str:
+        least, most = self.between or (0, MOST)
+        return (
+            f"of at least {least:.7g}"
+            if most == math.inf
+            else f"from {least:.7g} to {most:.7g}"
+        )
 
     def _check_choices(self, name: str, value: Any) -> None:
         choices = words_of(value)

@@ -10,7 +10,8 @@ marker and the check of a spec follow from this table:
 Traceback (most recent call last):
 ValueError: expected a number > 0.0
 
-To add a setting, add a row, and read its value in ``runner.specify.make_spec``.
+To add a setting, add a row, and read its value in ``runner.specify.make_spec``.  The
+functions at the end parse and format the durations, sizes and shards that other commands take.
 """
 
 from __future__ import annotations
@@ -33,6 +34,8 @@ StrTuple = tuple[NonEmptyStr, ...]
 Amount = Annotated[float, Meta(ge=0, le=LARGEST)]
 Seconds = Annotated[float, Meta(gt=0, le=LARGEST)]
 
+_UNITS_S = {"": 1.0, "s": 1.0, "m": 60.0, "h": 3600.0, "d": 86400.0}
+_UNITS_BYTES = {"": 1, "K": 1 << 10, "M": 1 << 20, "G": 1 << 30, "T": 1 << 40}
 _SPEC = TestSpec(workload="")
 
 
@@ -274,10 +277,6 @@ def convert(value: Any, type_: Any) -> Any:
 
     message = re.sub(r"`([a-z |]+)`", name_types, message)
     raise ValueError(message[:1].lower() + message[1:])
-
-
-_UNITS_S = {"": 1.0, "s": 1.0, "m": 60.0, "h": 3600.0, "d": 86400.0}
-_UNITS_BYTES = {"": 1, "K": 1 << 10, "M": 1 << 20, "G": 1 << 30, "T": 1 << 40}
 
 
 def duration_s(text: str) -> float:

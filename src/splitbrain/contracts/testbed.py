@@ -25,40 +25,10 @@ from splitbrain.env.places import Visits
 from splitbrain.env.random import Random
 
 
-class Journal(Protocol):
-    """An append-only, fsynced list of intents and their outcomes.
-
-    An *intent* says what is about to be done, to what, and how to undo it; it is durable before the
-    act.  A *done* record follows the act and identifies its result (pid, start time, process group).
-    An *undone* record says that the act has been undone completely.
-    """
-
-    def intent(self, act: str, /, **fields: Any) -> int:
-        """Write an intent durably and return its number."""
-
-    def done(self, number: int, /, **fields: Any) -> None:
-        """Record that the act was carried out, and what identifies its result."""
-
-    def undone(self, number: int, /, **fields: Any) -> None:
-        """Record that the act has been undone."""
-
-
-class NullJournal:
-    """For substrates that touch nothing outside this process."""
-
-    def __init__(self) -> None:
-        self.acts: list[Mapping[str, Any]] = []
-
-    def intent(self, act: str, /, **fields: Any) -> int:
-        """Keep the act in memory."""
-        self.acts.append({"act": act, **fields})
-        return len(self.acts) - 1
-
-    def done(self, number: int, /, **fields: Any) -> None:
-        """Nothing to do."""
-
-    def undone(self, number: int, /, **fields: Any) -> None:
-        """Nothing to do."""
+T = TypeVar("T")
+EventSink = Callable[[Mapping[str, Any]], None]
+UNCAUGHT = "uncaught-exception"
+"""The kind of the event that a simulation records if a callback or a background task raises."""
 
 
 class NodeState(msgspec.Struct, frozen=True, kw_only=True):
@@ -168,12 +138,6 @@ class LinkCount(msgspec.Struct, frozen=True, kw_only=True):
     reordered: int = 0
     lateness_ns: int = 0
     damaged: int = 0
-
-
-T = TypeVar("T")
-EventSink = Callable[[Mapping[str, Any]], None]
-UNCAUGHT = "uncaught-exception"
-"""The kind of the event that a simulation records if a callback or a background task raises."""
 
 
 class Links(dict[str, str]):
@@ -446,6 +410,41 @@ class Inhabited(Protocol):
     @property
     def key_prefix(self) -> str:
         """The prefix of all keys of this run's clients, so that they are absent at the start."""
+
+
+class Journal(Protocol):
+    """A write-ahead log of everything that a run changes outside itself, so that it can be undone.
+
+    An *intent* says what is about to be done, to what, and how to undo it; it is durable before the
+    act.  A *done* record follows the act and identifies its result (pid, start time, process group).
+    An *undone* record says that the act has been undone completely.
+    """
+
+    def intent(self, act: str, /, **fields: Any) -> int:
+        """Write an intent durably and return its number."""
+
+    def done(self, number: int, /, **fields: Any) -> None:
+        """Record that the act was carried out, and what identifies its result."""
+
+    def undone(self, number: int, /, **fields: Any) -> None:
+        """Record that the act has been undone."""
+
+
+class NullJournal:
+    """For substrates that touch nothing outside this process."""
+
+    def __init__(self) -> None:
+        self.acts: list[Mapping[str, Any]] = []
+
+    def intent(self, act: str, /, **fields: Any) -> int:
+        self.acts.append({"act": act, **fields})
+        return len(self.acts) - 1
+
+    def done(self, number: int, /, **fields: Any) -> None:
+        """Nothing to do."""
+
+    def undone(self, number: int, /, **fields: Any) -> None:
+        """Nothing to do."""
 
 
 class RunInfo(msgspec.Struct, frozen=True, kw_only=True):
