@@ -1,8 +1,9 @@
 """Finds the bundled workloads, systems, faults and so on, and imports only what a test needs.
 
 Bundled modules declare their entries as plugins do, in tables such as ``WORKLOADS``.  Entries that
-belong to one system are declared in its package, or in the modules of its subpackages ``workloads``,
-``checkers`` and ``faults``.  Names are global: every entry can be requested with every system.
+belong to one system are declared in its package, in its module ``system``, or in the modules of its
+subpackages ``workloads``, ``checkers`` and ``faults``.
+Names are global: every entry can be requested with every system.
 """
 
 from __future__ import annotations
@@ -37,12 +38,7 @@ class Table(Mapping[str, T]):
 
     def __getitem__(self, name: str) -> T:
         if name not in self._found:
-            # Most workloads, substrates and systems are in a module of the same name.
-            package, *others = self._packages or ("systems",)
-            namesakes = [
-                each for each in _children(package) if _title(each) == name and not others
-            ]
-            for module in chain(namesakes, self._modules(_systems())):
+            for module in chain(self._namesakes(name), self._modules(_systems())):
                 if name in (entries := self._entries(module)):
                     self._found[name] = entries[name]
                     break
@@ -72,15 +68,25 @@ class Table(Mapping[str, T]):
         ]
         return {name for module in self._modules(systems) for name in self._entries(module)}
 
+    def _namesakes(self, name: str) -> Iterable[str]:
+        """Where to look first: most workloads, substrates and systems have a module of their name."""
+        if not self._packages:
+            return self._modules(each for each in _systems() if _title(each) == name)
+        modules = _children(self._packages[0]) if len(self._packages) == 1 else ()
+        return [module for module in modules if _title(module) == name]
+
     def _modules(self, systems: Iterable[str]) -> Iterator[str]:
         for package in self._packages:
             yield from _children(package)
         subpackages = {_title(package) for package in self._packages}
         for system in systems:
-            yield system
-            for child in _children(system):
+            children = _children(system)
+            for child in children:
                 if _title(child) in subpackages:
                     yield from _children(child)
+            yield system
+            if f"{system}.system" in children:
+                yield f"{system}.system"
 
     def _entries(self, module: str) -> Mapping[str, T]:
         entries: Mapping[str, T] = vars(import_module(f"splitbrain.{module}")).get(

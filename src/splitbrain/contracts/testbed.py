@@ -24,7 +24,6 @@ from splitbrain.env import Caller, Env, Shell
 from splitbrain.env.places import Visits
 from splitbrain.env.random import Random
 
-
 T = TypeVar("T")
 EventSink = Callable[[Mapping[str, Any]], None]
 UNCAUGHT = "uncaught-exception"

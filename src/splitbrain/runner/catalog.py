@@ -23,7 +23,7 @@ when its factories are called.
 
 from __future__ import annotations
 
-from collections import ChainMap
+from collections import ChainMap, defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from functools import cached_property, partial, wraps
 from pathlib import Path
@@ -32,10 +32,9 @@ from typing import Any, TypeVar
 import msgspec
 
 from splitbrain import nemesis
-from splitbrain.contracts import shared_options
 from splitbrain.contracts.discovery import Table
 from splitbrain.contracts.fault import BETWEEN_NODES, DISK_FAULTS, Fault
-from splitbrain.contracts.option import FIRST, Option
+from splitbrain.contracts.option import FIRST, FIRST_CHECKED, Option
 from splitbrain.contracts.settings import check_numbers
 from splitbrain.contracts.shared_options import NO_CHECK, RunOptions
 from splitbrain.contracts.spec import Scalar, TestSpec
@@ -80,7 +79,7 @@ class Catalog(msgspec.Struct, frozen=True, kw_only=True):
         nemeses: for each nemesis its kinds of faults, at least one of which must be possible; empty
             if it needs nothing of the substrate.
         families: the nemeses of plug-ins.
-        overridden_options: names of built-in options that plug-ins have replaced by their own.
+        overridden_options: options of plugins that built-in objects must not see.
         loaded: the plug-in files.
     """
 
@@ -139,6 +138,23 @@ class _OptionFilter:
         )
 
 
+class _Derived(Mapping[str, T]):
+    """A table with the names of another one, whose entries are computed when they are looked up."""
+
+    def __init__(self, names: Collection[str], look_up: Callable[[str], T]) -> None:
+        self._names = names
+        self._look_up = look_up
+
+    def __getitem__(self, name: str) -> T:
+        return self._look_up(name)
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._names)
+
+    def __len__(self) -> int:
+        return len(self._names)
+
+
 class _LazyTable(Mapping[str, T]):
     """A table that is made on first use, so that ``list bugs`` does not load all checkers."""
 
@@ -161,6 +177,7 @@ class _LazyTable(Mapping[str, T]):
 
 def builtin() -> Catalog:
     """Everything that comes with splitbrain."""
+    options = builtin_options()
     return Catalog(
         workloads=Table("WORKLOADS", "workloads"),
         systems=Table("SYSTEMS"),
@@ -170,41 +187,26 @@ def builtin() -> Catalog:
         nemeses=_LazyTable(
             lambda: {name: family.kinds for name, family in nemesis.described().items()}
         ),
-        options=_LazyTable(_merged_options),
+        options=_Derived(options, lambda name: _with_text(options[name])),
     )
 
 
-def _merged_options() -> Mapping[str, Option]:
-    """The options of all modules; one whose declarations differ has no default here."""
-    tables = (
-        Table[Option]("OPTIONS", "nemesis.faults", "workloads", "substrates")
-        .by_module()
-        .values()
-    )
-    merged: dict[str, Option] = {}
-    for table in (shared_options.OPTIONS, nemesis.options(), *tables):
-        for name, option in _as_options(table).items():
-            is_same = merged.get(name, option).default == option.default
-            merged[name] = option if is_same else option.by_default(None)
-    return merged
+def _with_text(declared: Option | str) -> Option:
+    return declared if isinstance(declared, Option) else Option(words=declared)
 
 
-def _as_options(
-    table: Mapping[str, Option | str], known_options: Mapping[str, Option] = {}
-) -> dict[str, Option]:
-    """Complete options that are declared by their text only.
+def builtin_options() -> Table[Option]:
+    """The options of all bundled modules."""
+    return Table("OPTIONS", "contracts", "nemesis", "nemesis.faults", "workloads", "substrates")
 
-    If such an option is known, it keeps its allowed values, and gets the new text.
-    """
-    unknown_option = Option(words="")
-    return {
-        name: option
-        if isinstance(option, Option)
-        else msgspec.structs.replace(
-            known_options.get(name, unknown_option), words=option, default=None
-        )
-        for name, option in table.items()
-    }
+
+def _as_option(name: str, declared: Option | str, catalog: Catalog) -> Option:
+    """An option of a plugin, which may be declared by its description alone."""
+    if isinstance(declared, Option):
+        return declared
+    if name in FIRST_CHECKED:
+        return msgspec.structs.replace(catalog.options[name], words=declared, default=None)
+    return Option(words=declared)
 
 
 def for_dry_run(catalog: Catalog) -> Catalog:
@@ -214,9 +216,9 @@ def for_dry_run(catalog: Catalog) -> Catalog:
         substrate: Substrate = make()
         return getattr(substrate, "unasked", lambda: substrate)()
 
-    substrates = {
-        name: partial(make_unasked, make) for name, make in catalog.substrates.items()
-    }
+    substrates = _Derived(
+        catalog.substrates, lambda name: partial(make_unasked, catalog.substrates[name])
+    )
     return msgspec.structs.replace(catalog, substrates=substrates)
 
 
@@ -602,7 +604,7 @@ def load(paths: Iterable[str], catalog: Catalog) -> Catalog:
     Raises:
         PluginError: a file does not load; the error names file and line.
     """
-    builtins, overridden = catalog, set[str]()
+    own_names = defaultdict[str, set[str]](set)
     for path in paths:
         module = load_module(Path(path))
         changes: dict[str, Any] = {}
@@ -629,23 +631,20 @@ def load(paths: Iterable[str], catalog: Catalog) -> Catalog:
                 changes["families"] = {**catalog.families, **entries}
                 entries = {name: frozenset[Fault]() for name in entries}
             if table == "options":
-                plugin_options = entries.keys() - FIRST
-                overridden |= plugin_options & builtins.options.keys()
-                entries = _as_options(
-                    entries,
-                    {k: v for k, v in catalog.options.items() if k not in plugin_options},
-                )
-            if table == "models" and entries:
-                checkers: dict[str, Factory] = {
-                    name: _file_checker(path, name, make)
-                    for name, make in module.MODELS.items()
+                entries = {
+                    name: _as_option(name, declared, catalog)
+                    for name, declared in entries.items()
                 }
-                # Copying the table would load all modules.
-                changes[table] = ChainMap(checkers, catalog.models)  # type: ignore[arg-type]
-            elif entries:
-                changes[table] = {**getattr(catalog, table), **entries}
+            if table == "models":
+                entries = {
+                    name: _file_checker(path, name, make) for name, make in entries.items()
+                }
+            own_names[table].update(entries)
+            if entries:  # copying the built-in table would import all its modules
+                changes[table] = ChainMap(dict(entries), getattr(catalog, table))
         catalog = msgspec.structs.replace(catalog, loaded=(*catalog.loaded, path), **changes)
-    return _hide_overridden(catalog, builtins, frozenset(overridden)) if overridden else catalog
+    overridden = frozenset(own_names["options"]) - FIRST
+    return _hide_overridden(catalog, own_names, overridden) if overridden else catalog
 
 
 def _file_checker(path: str, name: str, make: Factory) -> Factory:
@@ -668,22 +667,31 @@ def _file_checker(path: str, name: str, make: Factory) -> Factory:
 
 
 def _hide_overridden(
-    catalog: Catalog, builtins: Catalog, overridden: frozenset[str]
+    catalog: Catalog, own_names: Mapping[str, Collection[str]], overridden: frozenset[str]
 ) -> Catalog:
-    """The catalogue in which no built-in object sees the options that plug-ins have replaced."""
+    """The catalog in which no built-in object sees the options that plugins have replaced."""
 
     def filter_workload(make: Factory) -> Factory:
-        return lambda spec: make(_without_options(spec, overridden))
+        return wraps(make, updated=())(lambda spec: make(_without_options(spec, overridden)))
+
+    def filter_methods(make: Factory) -> Factory:
+        return _OptionFilter(make, overridden)
 
     def filter_table(table: str, wrap: Callable[[Factory], Factory]) -> Mapping[str, Factory]:
-        builtin_table = getattr(builtins, table)
-        entries = getattr(catalog, table).items()
-        return {name: wrap(m) if builtin_table.get(name) is m else m for name, m in entries}
+        factories: Mapping[str, Factory] = getattr(catalog, table)
+
+        def look_up(name: str) -> Factory:
+            make = factories[name]
+            # The lookup has imported the factory's package, and with it the options that it reads.
+            is_affected = not overridden.isdisjoint(builtin_options().imported())
+            return wrap(make) if is_affected and name not in own_names[table] else make
+
+        return _Derived(factories, look_up)
 
     return msgspec.structs.replace(
         catalog,
-        overridden_options=overridden,
+        overridden_options=catalog.overridden_options | overridden,
         workloads=filter_table("workloads", filter_workload),
-        systems=filter_table("systems", lambda make: _OptionFilter(make, overridden)),
-        substrates=filter_table("substrates", lambda make: _OptionFilter(make, overridden)),
+        systems=filter_table("systems", filter_methods),
+        substrates=filter_table("substrates", filter_methods),
     )

@@ -149,11 +149,12 @@ def _location_options(values: Mapping[str, Any], catalog: Catalog) -> dict[str, 
         options["hosts"] = choose_hosts(hosts, file, own=is_owner)
     if not values["endpoints"]:
         return options
-    systems = catalog.systems.items()
-    supporting_systems = [
-        name for name, make in systems if getattr(make, "takes_endpoints", False)
-    ]
-    if values["system"] not in supporting_systems:
+    if not getattr(catalog.systems.get(values["system"]), "takes_endpoints", False):
+        supporting_systems = [
+            name
+            for name, make in catalog.systems.items()
+            if getattr(make, "takes_endpoints", False)
+        ]
         raise RequestError(
             f"--endpoints goes with --system {' or '.join(supporting_systems)}, "
             f"not with {values['system']}"
