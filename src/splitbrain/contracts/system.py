@@ -8,7 +8,6 @@ from typing import Any, Protocol, TypeVar
 
 import msgspec
 
-from splitbrain.contracts.choices import Choices
 from splitbrain.contracts.fault import Fault, Limit
 from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.contracts.spec import Scalar, ScheduledFault, TestSpec

@@ -9,7 +9,7 @@ from collections.abc import Mapping, Sequence
 
 import msgspec
 
-from splitbrain.contracts.durations import duration_words
+from splitbrain.contracts.settings import duration_words
 from splitbrain.results.hunts import Finding, PlaceCoverage
 from splitbrain.results.report.template import page_assets, resource, templates_of
 
