@@ -5,14 +5,9 @@ from collections import Counter
 import pytest
 
 from splitbrain.history.op import Op
-from splitbrain.workloads.txn_client import options_of
+from splitbrain.workloads.txn_client import TxnWorkloadOptions, txn_options
 
-MIXED = {
-    "txn-mode": "both",
-    "commit-path": "mixed",
-    "isolation": "snapshot",
-    "read-from": "leader",
-}
+MIXED = TxnWorkloadOptions(txn_mode="both", commit_path="mixed")
 
 
 @pytest.mark.parametrize("first_index", [0, 1])
@@ -22,7 +17,7 @@ def test_a_steady_load_has_each_mode_with_each_commit_path(first_index):
         Op(index=index, process=0, type="invoke", f="transfer")
         for index in range(first_index, 400, 2)
     ]
-    options = [options_of(MIXED, op) for op in ops]
+    options = [txn_options(MIXED, op) for op in ops]
     counts = Counter((each.mode, each.path) for each in options)
     assert len(counts) == 10
     assert min(counts.values()) >= 10

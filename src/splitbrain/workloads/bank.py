@@ -11,48 +11,41 @@ from typing import Any
 from splitbrain.checkers.bank import BankChecker
 from splitbrain.checkers.durability.data_types import Balance
 from splitbrain.checkers.durability.ledger import Access
-from splitbrain.contracts.option import MOST, Option
+from splitbrain.contracts.option import MOST, option
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.workload import Txn, Workload
 from splitbrain.env.random import Stream
 from splitbrain.errors import Definite
 from splitbrain.history.op import Op
-from splitbrain.workloads import txn_client
 from splitbrain.workloads.clients import of_kind
 from splitbrain.workloads.durability import with_durability
-from splitbrain.workloads.keys import READ_SHARE
+from splitbrain.workloads.keys import (
+    ReadShare,
+)
 from splitbrain.workloads.txn_client import (
-    allows_lost_updates,
-    needs_durability_check,
+    Guarantee,
+    TxnWorkloadOptions,
     read,
-    settings,
     steps,
     transactional,
 )
 from splitbrain.workloads.txn_keys import FinalTxns, SlidingTxns
 
-OPTIONS = {
-    **txn_client.OPTIONS,
-    "accounts": Option(
-        words="bank: number of accounts", default=6, between=(2, MOST), whole=True
-    ),
-    "opening": Option(
-        words="bank: initial balance of each account",
-        default=20,
-        between=(0, MOST),
-        whole=True,
-    ),
-    "overdraft": Option(
-        words="bank: true allows negative balances", default=False, one_of=("true", "false")
-    ),
-    "read-share": READ_SHARE.by_default(0.4),
-}
+
+class BankOptions(TxnWorkloadOptions, ReadShare):
+    accounts: int = option(6, "Number of accounts in the bank workload.", between=(2, MOST))
+    opening: int = option(20, "Initial balance of each account in the bank workload.")
+    overdraft: bool = option(False, "Allow negative balances in the bank workload.")
+    read_share = 0.4
+
+
+OPTIONS = BankOptions.declarations()
 
 
 def bank(spec: TestSpec) -> Workload:
     """Txn: transfers between accounts; the total balance must not change."""
-    option = settings(OPTIONS, spec)
-    accounts, opening, overdraft = option["accounts"], option["opening"], option["overdraft"]
+    options, guarantee = BankOptions.of(spec), Guarantee.of(spec)
+    accounts, opening, overdraft = options.accounts, options.opening, options.overdraft
     names = [f"bank-{number:08d}" for number in range(accounts)]
 
     async def balance(txn: Txn, number: int, *, locking: bool) -> int:
@@ -78,7 +71,7 @@ def bank(spec: TestSpec) -> Workload:
         return {str(n): opening if b is None else b for n, b in enumerate(balances)}
 
     def draw(stream: Stream, keys: tuple[int, ...], unique: int) -> tuple[str, Any, Any, int]:
-        if stream.random() < option["read-share"]:
+        if stream.random() < options.read_share:
             return "read", None, None, unique
         source = stream.randrange(accounts)
         target = (source + 1 + stream.randrange(accounts - 1)) % accounts
@@ -86,11 +79,11 @@ def bank(spec: TestSpec) -> Workload:
         return "transfer", None, value, unique
 
     checker = BankChecker(
-        accounts, opening, negative=overdraft, lawful=allows_lost_updates(option)
+        accounts, opening, negative=overdraft, lawful=guarantee.allows_lost_updates
     )
     workload = transactional(
         "bank",
-        steps(option, transfer=transfer, read=read_all),
+        steps(options, transfer=transfer, read=read_all),
         spec=spec,
         generator=SlidingTxns(draw=draw, width=1),
         final_generator=FinalTxns(
@@ -102,7 +95,7 @@ def bank(spec: TestSpec) -> Workload:
         checkers={"bank": checker},
         answers={"overdraft"},
     )
-    if allows_lost_updates(option) or not needs_durability_check(option):
+    if guarantee.allows_lost_updates or not guarantee.needs_durability_check:
         return workload
 
     def accesses(op: Op) -> list[Access]:

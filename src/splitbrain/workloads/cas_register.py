@@ -10,28 +10,31 @@ from typing import Any
 
 from splitbrain.checkers.linearizable.checker import LinearizableChecker
 from splitbrain.checkers.linearizable.model import make_model
-from splitbrain.contracts.option import MOST, Option, values_of
+from splitbrain.contracts.option import MOST, option
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.workload import Workload
 from splitbrain.env.random import Stream
 from splitbrain.workloads.clients import KvClient
-from splitbrain.workloads.keys import FinalReads, sliding, window
+from splitbrain.workloads.keys import (
+    FinalReads,
+    KeyWindow,
+    sliding_keys,
+)
 
-OPTIONS = {
-    **window(6),
-    "values": Option(
-        words="cas-register: number of distinct values",
-        default=5,
-        between=(1, MOST),
-        whole=True,
-    ),
-}
+
+class CasRegisterOptions(KeyWindow):
+    values: int = option(
+        5, "Number of distinct values in the cas-register workload.", between=(1, MOST)
+    )
+
+
+OPTIONS = CasRegisterOptions.declarations()
 
 
 def cas_register(spec: TestSpec) -> Workload:
     """Reads, writes and compare-and-swaps over five values."""
-    option = values_of(OPTIONS, spec.options)
-    values = option["values"]
+    options = CasRegisterOptions.of(spec)
+    values = options.values
 
     def draw(stream: Stream, unique: int) -> tuple[str, Any]:
         f = stream.choice(("read", "write", "cas"))
@@ -44,7 +47,7 @@ def cas_register(spec: TestSpec) -> Workload:
     return Workload(
         name="cas-register",
         vocabulary="kv",
-        generator=sliding(draw, option),
+        generator=sliding_keys(draw, options),
         final_generator=FinalReads(),
         client=KvClient,
         checkers={"linearizable": LinearizableChecker(make_model("cas-register"))},

@@ -1,4 +1,4 @@
-"""The base of most workloads' clients: a session with one node, opened and closed with the client."""
+"""Building blocks for the clients of workloads: sessions, registers and compare-and-swap loops."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from typing import Any, Final, Protocol, Self
 
 import msgspec
 
+from splitbrain.contracts.option import MOST, Options, option
 from splitbrain.contracts.workload import Kv, OpenKv
 from splitbrain.errors import UNTOLD, Definite, HarnessError, Undecodable
 from splitbrain.history.op import Op
@@ -57,7 +58,6 @@ class KvClient(SessionClient):
 
     def __init__(self, open_kv: OpenKv, session: Kv | None = None) -> None:
         super().__init__(open_kv, session)
-        self._open_kv = open_kv
 
     async def _do(self, session: Kv, op: Op) -> Any:
         key = str(op.key)
@@ -76,7 +76,7 @@ class KvClient(SessionClient):
 
 
 def of_kind(value: Any, kind: type, key: str) -> Any:
-    """The value, if it is of its kind or absent.
+    """The value of a key, if it is absent or has the type that the workload writes.
 
     >>> of_kind([1], list, "x"), of_kind(None, int, "x")
     ([1], None)
@@ -94,17 +94,20 @@ CONTENDED: Final = "contended"
 """The code if other clients were faster in every attempt; that is an answer, and no refusal."""
 
 
+class CasOptions(Options, owner="workloads"):
+    tries: int = option(
+        10, "Maximum number of compare-and-swap attempts for one change.", between=(1, MOST)
+    )
+
+
 async def change(
     session: Kv, key: str, alter: Callable[[Any], Any], *, kind: type = object, tries: int
 ) -> Any:
     """Replace the value of ``key`` (None if absent) by the result of ``alter``; return the new value.
 
-    Args:
-        session: with the system.
-        key: whose value to change.
-        alter: computes the new value, and must not modify the old one, which the system compares.
-        kind: of the key's values.
-        tries: compare-and-swaps, at least 1.
+    A compare-and-swap that fails with a mismatch changed nothing, so it is attempted up to ``tries``
+    times.  One with an unknown outcome is not retried, because its change could then happen twice.
+    ``alter`` must not modify the old value, which the system compares.
 
     Raises:
         Definite: ``contended`` if each attempt met another value; or the session refused.
@@ -127,7 +130,7 @@ async def change(
 
 
 class Rpc(Protocol):
-    """One session of one client with one node."""
+    """A session of the vocabulary ``rpc``: requests to one node, each with a type and fields."""
 
     async def call(self, kind: str, *reply_fields: str, **fields: Any) -> Mapping[str, Any]:
         """The reply, which has the ``reply_fields``; ``Definite`` if the request was not done."""

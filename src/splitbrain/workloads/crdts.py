@@ -20,7 +20,6 @@ from splitbrain.checkers.counter import CounterChecker, Sums
 from splitbrain.checkers.messages import MessagesChecker
 from splitbrain.checkers.replicated_set import ReplicatedSetChecker
 from splitbrain.contracts.generator import PENDING, Context, Emit, Generator, Pending
-from splitbrain.contracts.option import values_of
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.workload import Workload
 from splitbrain.env.random import Stream
@@ -28,12 +27,18 @@ from splitbrain.errors import HarnessError, Undecodable
 from splitbrain.history.history import freeze
 from splitbrain.history.op import Op
 from splitbrain.workloads.clients import OpenRpc, Rpc, SessionClient
-from splitbrain.workloads.keys import CONVERGE, READ_SHARE, DrawOp
+from splitbrain.workloads.keys import (
+    ConvergenceOptions,
+    DrawOp,
+    ReadShare,
+)
 
-OPTIONS = {
-    "read-share": READ_SHARE.by_default(0.5),
-    "converge-seconds": CONVERGE.by_default(10.0),
-}
+
+class CrdtOptions(ReadShare, ConvergenceOptions):
+    converge_seconds = 10.0
+
+
+OPTIONS = CrdtOptions.declarations()
 
 _PAUSE_NS: Final = 200_000_000
 _DELTA_MAX: Final = 5
@@ -210,8 +215,8 @@ class ReadUntilAgreed(msgspec.Struct, frozen=True, kw_only=True):
 def _workload(
     name: str, spec: TestSpec, fields: RequestFields, draw: Callable[[Stream, int], int]
 ) -> Workload:
-    option = values_of(OPTIONS, spec.options)
-    reads, settle_s = option["read-share"], option["converge-seconds"]
+    options = CrdtOptions.of(spec)
+    reads, settle_s = options.read_share, options.converge_seconds
     is_counter = fields.result_type is int
     checker_class = CounterChecker if is_counter else ReplicatedSetChecker
 

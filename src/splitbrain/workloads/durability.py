@@ -14,25 +14,26 @@ from splitbrain.checkers.durability.checker import (
 )
 from splitbrain.checkers.durability.data_types import DataType, Elements
 from splitbrain.checkers.durability.ledger import Access, Durability
-from splitbrain.contracts.option import MOST, Option, values_of
+from splitbrain.contracts.option import Options, option
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.workload import Workload
 from splitbrain.history.op import Op
 from splitbrain.workloads.txn_keys import FINAL
 
-OPTIONS = {
-    "check-durability": Option(
-        words="false allows acknowledged writes to be lost if the isolation level permits it",
-        default=True,
-        one_of=("true", "false"),
-    ),
-    "catch-up-seconds": Option(
-        words="how long a replica may make no progress before writes missing from the final reads "
-        "count as lost",
-        default=10.0,
-        between=(0.0, MOST),
-    ),
-}
+
+class DurabilityOptions(Options, owner="workloads"):
+    check_durability: bool = option(
+        True,
+        "Report acknowledged writes that are lost, even if the isolation level permits that.",
+    )
+    catch_up_seconds: float = option(
+        10.0,
+        "Seconds that a replica may make no progress before writes that are missing from the "
+        "final reads count as lost.",
+    )
+
+
+OPTIONS = DurabilityOptions.declarations()
 
 
 def with_durability(
@@ -43,14 +44,14 @@ def with_durability(
     name_key: Callable[[Any], str] = "key {}".format,
 ) -> Workload:
     """The workload with the durability check; see ``Durability`` for the arguments."""
-    option = values_of(OPTIONS, spec.options)
-    if not option["check-durability"]:
+    options = DurabilityOptions.of(spec)
+    if not options.check_durability:
         return workload
     is_transactional = workload.vocabulary == "txn"
     durability = Durability(
         data_type=data_type,
         accesses=accesses,
-        catch_up_s=option["catch-up-seconds"],
+        catch_up_s=options.catch_up_seconds,
         # Systems with timestamps serve final reads from leaders, so all nodes return the same.
         every_node=is_transactional and not spec.timestamps,
         final_ext=FINAL if is_transactional else None,

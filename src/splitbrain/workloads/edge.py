@@ -25,7 +25,7 @@ from splitbrain.cluster.edge.core import Answer, Batch
 from splitbrain.cluster.edge.deliver import Keys, deliver
 from splitbrain.cluster.edge.proxy import EdgeOptions, EdgeProxy
 from splitbrain.cluster.edge.queue import Queue
-from splitbrain.contracts.option import MOST, Option
+from splitbrain.contracts.option import MOST, option
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.workload import (
     OpenTransactions,
@@ -38,42 +38,44 @@ from splitbrain.env.random import Stream
 from splitbrain.env.tasks import end_tasks, start_task
 from splitbrain.errors import Definite, HarnessError, Undecodable
 from splitbrain.history.op import Op
-from splitbrain.workloads import txn_client
 from splitbrain.workloads.clients import SessionClient, of_kind
-from splitbrain.workloads.keys import READ_SHARE
-from splitbrain.workloads.txn_client import options_of, read, refuse_lost_updates, settings
-from splitbrain.workloads.txn_keys import FINAL, final_by_key, sliding_txns, txn_window
+from splitbrain.workloads.keys import (
+    ReadShare,
+)
+from splitbrain.workloads.txn_client import Guarantee, TxnWorkloadOptions, read, txn_options
+from splitbrain.workloads.txn_keys import FINAL, TxnWindow, final_by_key, sliding_txns
 
-OPTIONS = {
-    **txn_client.OPTIONS,
-    **txn_window(12, life=100),
-    "read-share": READ_SHARE.by_default(0.4),
-    "link-share": Option(
-        words="edge: share of the time in which a device's link is up",
-        default=0.3,
+
+class EdgeWorkloadOptions(TxnWorkloadOptions, TxnWindow, ReadShare):
+    keys = 12
+    key_life = 100
+    read_share = 0.4
+    link_share: float = option(
+        0.3,
+        "Share of the time for which a device's link is up, in the edge workload.",
         between=(0.01, 1.0),
-    ),
-    "link-period-s": Option(
-        words="edge: seconds from one time that a device's link comes up to the next",
-        default=5.0,
+    )
+    link_period_s: float = option(
+        5.0,
+        "Seconds between the times at which a device's link comes up, in the edge workload.",
         between=(0.01, MOST),
-    ),
-    "max-age-s": Option(
-        words="edge: seconds after which a proxy no longer answers from its cache",
-        default=10.0,
+    )
+    max_age_s: float = option(
+        10.0,
+        "Seconds after which an edge proxy no longer serves a read from its cache.",
         between=(0.01, MOST),
-    ),
-    "gather-s": Option(
-        words="edge: seconds in which a proxy gathers writes for the next transaction",
-        default=0.2,
-        between=(0.0, MOST),
-    ),
-    "restart-share": Option(
-        words="edge: share of operations that kill a proxy and start it again",
-        default=0.02,
+    )
+    gather_s: float = option(
+        0.2, "Seconds for which an edge proxy collects writes for its next transaction."
+    )
+    restart_share: float = option(
+        0.02,
+        "Share of operations that kill and restart a proxy, in the edge workload.",
         between=(0.0, 1.0),
-    ),
-}
+    )
+
+
+OPTIONS = EdgeWorkloadOptions.declarations()
 
 _DEVICES_PER_LIST: Final = 3
 """How many devices share one list."""
@@ -125,16 +127,16 @@ class _Device:
         self._start()
 
     def _start(self) -> None:
-        option = self._fleet.option
+        options = self._fleet.options
         self.proxy = EdgeProxy(
             self._queue,
             self._exchange,
             _LoopPacer(),
             partial(next, self._names),
             options=EdgeOptions(
-                max_age_s=option["max-age-s"],
-                pause_s=option["gather-s"],
-                retry_s=min(5.0, option["link-period-s"] / 10),
+                max_age_s=options.max_age_s,
+                pause_s=options.gather_s,
+                retry_s=min(5.0, options.link_period_s / 10),
             ),
         )
         self._task = start_task(self.proxy.run())
@@ -177,14 +179,14 @@ class _Fleet:
     """The devices of one test; their proxies are stopped while no client is open."""
 
     def __init__(
-        self, opener: OpenTransactions, option: dict[str, Any], deliver: Deliver
+        self, opener: OpenTransactions, options: EdgeWorkloadOptions, deliver: Deliver
     ) -> None:
         self.opener = opener
-        self.option = option
+        self.options = options
         self.deliver = deliver
         any_write = Op(process=0, type="invoke", f="write", index=0)
-        self.txn_options: TxnOptions = options_of(option, any_write)
-        self.locking = self.txn_options.mode == "pessimistic" and bool(option["locking-reads"])
+        self.txn_options: TxnOptions = txn_options(options, any_write)
+        self.locking = self.txn_options.mode == "pessimistic" and options.locking_reads
         self.always_linked = False
         self._clients = 0
         self._devices: dict[int, _Device] = {}
@@ -196,7 +198,7 @@ class _Fleet:
 
     def link_remaining_s(self, number: int) -> float | None:
         """How long the device's link stays up; 0 if it is down, None if it stays up for ever."""
-        share, period_s = self.option["link-share"], self.option["link-period-s"]
+        share, period_s = self.options.link_share, self.options.link_period_s
         if self.always_linked or share == 1:
             return None
         # Links come up one after the other, evenly over the period.
@@ -288,23 +290,23 @@ def _elements(text: str, name: str) -> list[int]:
 
 def edge(spec: TestSpec, deliver: Deliver = deliver) -> Workload:
     """Txn: devices behind proxies whose links come and go; each write once, in order, none lost."""
-    option = settings(OPTIONS, spec)
-    refuse_lost_updates("edge", option)
+    options, guarantee = EdgeWorkloadOptions.of(spec), Guarantee.of(spec)
+    guarantee.reject_lost_updates("edge")
 
     def draw(stream: Stream, keys: tuple[int, ...], unique: int) -> tuple[str, Any, Any, int]:
         chance, device = stream.random(), stream.choice(keys)
-        if chance < option["restart-share"]:
+        if chance < options.restart_share:
             return "restart", device, None, unique
-        if chance < option["restart-share"] + option["read-share"]:
+        if chance < options.restart_share + options.read_share:
             return "read", device, None, unique
         return "write", device, unique, unique + 1
 
     return Workload(
         name="edge",
         vocabulary="txn",
-        generator=sliding_txns(draw, option),
+        generator=sliding_txns(draw, options),
         final_generator=final_by_key("read", 0),
-        client=lambda opener: EdgeClient(opener, _Fleet(opener, option, deliver)),
+        client=lambda opener: EdgeClient(opener, _Fleet(opener, options, deliver)),
         checkers={"edge": EdgeChecker()},
         functions=("write", "read", "restart"),
         answers=frozenset({"no-link"}),

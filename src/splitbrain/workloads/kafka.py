@@ -12,16 +12,25 @@ from typing import Any, Final, Self
 
 from splitbrain.checkers.log import LogChecker
 from splitbrain.checkers.messages import MessagesChecker
-from splitbrain.contracts.option import values_of
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.workload import Workload
 from splitbrain.env.random import Stream
 from splitbrain.errors import Definite, HarnessError, Undecodable, Undetermined
 from splitbrain.history.op import Op
 from splitbrain.workloads.clients import Rpc, SessionClient
-from splitbrain.workloads.keys import READ_SHARE, FinalReadsByAll, sliding, window
+from splitbrain.workloads.keys import (
+    FinalReadsByAll,
+    KeyWindow,
+    ReadShare,
+    sliding_keys,
+)
 
-OPTIONS = {**window(4), "read-share": READ_SHARE.by_default(0.5)}
+
+class KafkaOptions(KeyWindow, ReadShare):
+    keys = 4
+
+
+OPTIONS = KafkaOptions.declarations()
 
 _POLLS_MAX: Final = 10_000
 _WAIT_NS: Final = 2_000_000_000
@@ -61,9 +70,8 @@ class LogClient(SessionClient):
         if messages:
             last = max(offset for offset, _ in messages)
             self._offsets[log] = last + 1
-            with contextlib.suppress(
-                Definite, Undetermined
-            ):  # then other consumers start from an earlier offset
+            # If the commit fails, other consumers start from an earlier offset.
+            with contextlib.suppress(Definite, Undetermined):
                 await session.call("commit_offsets", offsets={log: last})
         return [begin, messages]
 
@@ -92,8 +100,8 @@ async def _read_all(session: Rpc, log: str) -> list[Any]:
 
 def kafka(spec: TestSpec) -> Workload:
     """Messages keep their offsets in a log, and no consumer skips one."""
-    option = values_of(OPTIONS, spec.options)
-    reads = option["read-share"]
+    options = KafkaOptions.of(spec)
+    reads = options.read_share
 
     def draw(stream: Stream, unique: int) -> tuple[str, Any]:
         return ("poll", None) if stream.random() < reads else ("send", unique)
@@ -101,7 +109,7 @@ def kafka(spec: TestSpec) -> Workload:
     return Workload(
         name="kafka",
         vocabulary="rpc",
-        generator=sliding(draw, option),
+        generator=sliding_keys(draw, options),
         final_generator=FinalReadsByAll(wait_ns=_WAIT_NS),
         client=LogClient,
         checkers={"log": LogChecker(), "messages": MessagesChecker()},

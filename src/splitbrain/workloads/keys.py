@@ -4,6 +4,8 @@ Checking one key's history is exponential in the number of concurrent operations
 after a limited number of operations or crashed processes, and a new one takes its place.  Several keys
 are in use at once, so that each lives from before a fault until after it: a write that a deposed leader
 acknowledged is read again, on the same key, after the next leader was elected.
+
+The final reads cover every key that was used, either once or on every node.
 """
 
 from __future__ import annotations
@@ -14,38 +16,52 @@ from typing import Any, Literal
 import msgspec
 
 from splitbrain.contracts.generator import PENDING, Context, Emit, Generator, Pending
-from splitbrain.contracts.option import MOST, Option
+from splitbrain.contracts.option import MOST, Options, option
 from splitbrain.env.random import Stream
 from splitbrain.errors import RequestError
 from splitbrain.history.op import Op
 
-KEYS = Option(words="keys in use at once", between=(1, MOST), whole=True)
-READ_SHARE = Option(
-    words="share of reads among all operations (register, kv, set, most on transactions)",
-    between=(0.0, 1.0),
-)
-TRIES = Option(
-    words="most compare-and-swap attempts for one change (kv, set: 10; unique-ids: 20)",
-    between=(1, MOST),
-    whole=True,
-)
-STALENESS_BOUND = Option(
-    words="bounded-staleness, read-from=stale: seconds a read may lag behind",
-    default=5.0,
-    between=(0.0, MOST),
-)
 
-CONVERGE = Option(
-    words="seconds until all nodes must agree (register, not linearizable; sets and counters)",
-    between=(0.0, MOST),
-)
+class KeyCount(Options, owner="workloads"):
+    keys: int = option(6, "Number of keys in use at once.", between=(1, MOST))
 
 
-KEY_SKEW = Option(
-    words="0: all keys in use alike; above: the older they are the hotter, and new ones rest",
-    default=0.0,
-    between=(0.0, 10.0),
-)
+class Window(KeyCount):
+    key_skew: float = option(
+        0.0,
+        "How strongly operations prefer the oldest keys in use (0: all keys are equally likely).",
+        between=(0.0, 10.0),
+    )
+
+
+class KeyWindow(Window):
+    ops_per_key_min: int = option(
+        100, "Minimum number of operations on each key.", between=(1, MOST)
+    )
+    ops_per_key_max: int = option(
+        200, "Maximum number of operations on each key.", between=(1, MOST)
+    )
+
+
+class ReadShare(Options, owner="workloads"):
+    read_share: float = option(0.5, "Share of operations that are reads.", between=(0.0, 1.0))
+
+
+class ConvergenceOptions(Options, owner="workloads"):
+    converge_seconds: float = option(
+        2.0,
+        "Seconds after the last change by which all nodes must agree, in workloads that do not "
+        "require linearizability.",
+    )
+
+
+class StalenessOptions(Options, owner="workloads"):
+    # An integer is not converted, because results record the bound as it was given.
+    staleness_bound: int | float = option(
+        5.0,
+        "Seconds that a read may lag behind, with promise=bounded-staleness or read-from=stale.",
+        between=(0.0, MOST),
+    )
 
 
 def hot_key_count(count: int, skew: float, stream: Stream) -> int:
@@ -59,22 +75,6 @@ def hot_key_count(count: int, skew: float, stream: Stream) -> int:
     {1, 2, 3, 4}
     """
     return 1 + int(count * stream.random() ** skew) if skew else count
-
-
-def window(keys: int, *, least: int = 100, most: int = 200) -> Mapping[str, Option]:
-    """The options of :func:`sliding`, with their defaults."""
-    ops_min = Option(
-        words="minimum number of operations per key", between=(1, MOST), whole=True
-    )
-    ops_max = Option(
-        words="maximum number of operations per key", between=(1, MOST), whole=True
-    )
-    return {
-        "keys": KEYS.by_default(keys),
-        "ops-per-key-min": ops_min.by_default(least),
-        "ops-per-key-max": ops_max.by_default(most),
-        "key-skew": KEY_SKEW,
-    }
 
 
 DrawOp = Callable[[Stream, int], tuple[str, Any]]
@@ -93,10 +93,9 @@ class SlidingKeys(msgspec.Struct, frozen=True, kw_only=True):
     """Endless random operations on random keys of the window.
 
     Attributes:
-        draw: draws the operation.
         width: keys in use at once.
         least: each key gets between ``least`` and ``most`` operations.
-        skew: see KEY_SKEW.
+        skew: the option ``key-skew``.
         crashes: a key is retired once this many of its operations ended in ``info``.
         window: the keys in use.
         unique: the next unique integer.
@@ -173,20 +172,20 @@ class SlidingKeys(msgspec.Struct, frozen=True, kw_only=True):
         return self._with(tuple(window), self.next_key, self.unique)
 
 
-def sliding(draw: DrawOp, option: Mapping[str, Any]) -> SlidingKeys:
-    """The window that a workload's options ask for.
+def sliding_keys(draw: DrawOp, options: KeyWindow) -> SlidingKeys:
+    """The generator for a workload's options.
 
     Raises:
         RequestError: the minimum number of operations of a key is above the maximum.
     """
-    least, most = option["ops-per-key-min"], option["ops-per-key-max"]
+    least, most = options.ops_per_key_min, options.ops_per_key_max
     if least > most:
         raise RequestError(
             f"options ops-per-key-min={least} and ops-per-key-max={most}: the first must not be "
             "larger; set both"
         )
     return SlidingKeys(
-        draw=draw, width=option["keys"], least=least, most=most, skew=option["key-skew"]
+        draw=draw, width=options.keys, least=least, most=most, skew=options.key_skew
     )
 
 
@@ -242,6 +241,7 @@ class FinalReads(msgspec.Struct, frozen=True, kw_only=True):
 class FinalReadsByAll(msgspec.Struct, frozen=True, kw_only=True):
     """For each worker a read of each key; the keys are learned from the events of the test.
 
+    Workers are bound to nodes, so this shows writes that are missing on one replica.
     A read that fails is retried by the same worker, ``retries`` times in all: a system that no longer
     answers must not keep the test from ending.
 

@@ -17,28 +17,27 @@ import msgspec
 from splitbrain.checkers.linearizable.checker import LinearizableChecker
 from splitbrain.checkers.linearizable.model import make_model
 from splitbrain.contracts.generator import Context, Generator
-from splitbrain.contracts.option import values_of
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.workload import Kv, OpenKv, Workload
 from splitbrain.env.random import Stream
 from splitbrain.errors import RequestError
 from splitbrain.history.op import Op
 from splitbrain.workloads.adaptive_generator import AdaptiveGenerator
-from splitbrain.workloads.clients import CONTENDED, KvClient, change
+from splitbrain.workloads.clients import CONTENDED, CasOptions, KvClient, change
 from splitbrain.workloads.keys import (
-    READ_SHARE,
-    TRIES,
     FinalReads,
+    KeyWindow,
+    ReadShare,
     SlidingKeys,
-    sliding,
-    window,
+    sliding_keys,
 )
 
-OPTIONS = {
-    **window(6),
-    "read-share": READ_SHARE.by_default(0.4),
-    "tries": TRIES.by_default(10),
-}
+
+class KvOptions(KeyWindow, ReadShare, CasOptions):
+    read_share = 0.4
+
+
+OPTIONS = KvOptions.declarations()
 
 _KEYS_MAX: Final = 64
 """The number of keys whose last known values are kept."""
@@ -95,8 +94,8 @@ class KvTextClient(KvClient):
 
 def kv(spec: TestSpec) -> Workload:
     """Reads, writes, deletes, compare-and-swaps and appends of single keys."""
-    option = values_of(OPTIONS, spec.options)
-    reads, tries = option["read-share"], option["tries"]
+    options = KvOptions.of(spec)
+    reads, tries = options.read_share, options.tries
 
     def draw(stream: Stream, unique: int) -> tuple[str, Any]:
         f = "read" if stream.random() < reads else stream.choice(_CHANGES)
@@ -106,7 +105,7 @@ def kv(spec: TestSpec) -> Workload:
     return Workload(
         name="kv",
         vocabulary="kv",
-        generator=expect_last_read(sliding(draw, option)),
+        generator=expect_last_read(sliding_keys(draw, options)),
         final_generator=FinalReads(),
         client=lambda open_kv: KvTextClient(open_kv, tries),
         checkers={"linearizable": LinearizableChecker(make_model("kv"))},

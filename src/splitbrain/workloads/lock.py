@@ -10,7 +10,7 @@ A process that holds a lock releases it by its next operation.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, Final
+from typing import Any, Final, Literal
 
 import msgspec
 
@@ -21,34 +21,40 @@ from splitbrain.checkers.linearizable.sequential_object import SequentialObject
 from splitbrain.checkers.lock import HoldersChecker
 from splitbrain.checkers.verdict import Checker
 from splitbrain.contracts.generator import Context, Generator
-from splitbrain.contracts.option import Option
+from splitbrain.contracts.option import option
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.workload import Locks, Txn, Workload
 from splitbrain.env.random import Stream
 from splitbrain.errors import Definite
 from splitbrain.history.history import History
 from splitbrain.history.op import Op
-from splitbrain.workloads import txn_client
 from splitbrain.workloads.adaptive_generator import AdaptiveGenerator
 from splitbrain.workloads.clients import SessionClient
 from splitbrain.workloads.txn_client import (
-    promises,
+    Guarantee,
+    TxnWorkloadOptions,
     read,
-    refuse_lost_updates,
-    settings,
     steps,
     transactional,
 )
-from splitbrain.workloads.txn_keys import final_by_key, sliding_txns, txn_window
+from splitbrain.workloads.txn_keys import (
+    TxnWindow,
+    final_by_key,
+    sliding_txns,
+)
 
-OPTIONS = {
-    **txn_client.OPTIONS,
-    **txn_window(3, life=60),
-    "locks": Option(
-        words="lock: transactions, or the system's own service (the default where it has one)",
-        one_of=("transactions", "service"),
-    ),
-}
+
+class LockOptions(TxnWorkloadOptions, TxnWindow):
+    keys = 3
+    key_life = 60
+    locks: Literal["transactions", "service"] | None = option(
+        None,
+        "Whether the lock workload builds locks from transactions or uses the system's lock "
+        "service. The default is the service if the system has one.",
+    )
+
+
+OPTIONS = LockOptions.declarations()
 _FUNCTIONS: Final = ("acquire", "release")
 _ANSWERS: Final = frozenset({"lock-held", "not-held"})
 
@@ -125,10 +131,10 @@ def _draw(stream: Stream, keys: tuple[int, ...], unique: int) -> tuple[str, Any,
 
 def lock(spec: TestSpec) -> Workload:
     """Txn: locks, made of transactions or the system's own, that never have two holders."""
-    option = settings(OPTIONS, spec)
-    generator = give_back(sliding_txns(_draw, option))
+    options, guarantee = LockOptions.of(spec), Guarantee.of(spec)
+    generator = give_back(sliding_txns(_draw, options))
     default_locks = "service" if spec.vocabulary == "lock" else "transactions"
-    if (option["locks"] or default_locks) == "service":
+    if (options.locks or default_locks) == "service":
         return Workload(
             name="lock",
             vocabulary="lock",
@@ -138,7 +144,7 @@ def lock(spec: TestSpec) -> Workload:
             functions=_FUNCTIONS,
             answers=_ANSWERS,
         )
-    refuse_lost_updates("lock", option)
+    guarantee.reject_lost_updates("lock")
 
     async def acquire(txn: Txn, op: Op, locking: bool) -> Any:
         holder = await read(txn, _lock_name(op), locking=locking)
@@ -157,11 +163,11 @@ def lock(spec: TestSpec) -> Workload:
         return await txn.get(_lock_name(op))
 
     checkers: dict[str, Checker] = {"lock": HoldersChecker()}
-    if promises(option, "strong-snapshot-isolation"):
+    if guarantee.implies("strong-snapshot-isolation"):
         checkers["model"] = LinearizableChecker(TransactionalLock())
     return transactional(
         "lock",
-        steps(option, acquire=acquire, release=release, read=read_holder),
+        steps(options, acquire=acquire, release=release, read=read_holder),
         spec=spec,
         generator=generator,
         final_generator=final_by_key("read", len(spec.nodes)),

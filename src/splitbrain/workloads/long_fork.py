@@ -10,34 +10,42 @@ from typing import Any
 from splitbrain.checkers.durability.data_types import Register
 from splitbrain.checkers.durability.ledger import Access
 from splitbrain.checkers.long_fork import LongForkChecker
-from splitbrain.contracts.option import MOST, Option
+from splitbrain.contracts.option import MOST, Options, option
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.workload import Txn, Workload
 from splitbrain.env.random import Stream
 from splitbrain.history.op import Op
-from splitbrain.workloads import txn_client
 from splitbrain.workloads.durability import with_durability
 from splitbrain.workloads.txn_client import (
-    needs_durability_check,
-    promises,
-    refuse_lost_updates,
-    settings,
+    Guarantee,
+    TxnWorkloadOptions,
     steps,
     transactional,
 )
-from splitbrain.workloads.txn_keys import final_by_key, sliding_txns, txn_window
+from splitbrain.workloads.txn_keys import TxnWindow, final_by_key, sliding_txns
 
-GROUP_SIZE = Option(
-    words="long-fork, snapshot-reads: keys of a group", default=4, between=(2, MOST), whole=True
-)
-OPTIONS = {**txn_client.OPTIONS, **txn_window(2, life=12), "group-size": GROUP_SIZE}
+
+class GroupOptions(Options, owner="workloads"):
+    group_size: int = option(
+        4,
+        "Number of keys in a group, in the long-fork and snapshot-reads workloads.",
+        between=(2, MOST),
+    )
+
+
+class LongForkOptions(TxnWorkloadOptions, TxnWindow, GroupOptions):
+    keys = 2
+    key_life = 12
+
+
+OPTIONS = LongForkOptions.declarations()
 
 
 def long_fork(spec: TestSpec) -> Workload:
     """Txn: no two readers see two writes in different orders."""
-    option = settings(OPTIONS, spec)
-    refuse_lost_updates("long-fork", option)
-    size = option["group-size"]
+    options, guarantee = LongForkOptions.of(spec), Guarantee.of(spec)
+    guarantee.reject_lost_updates("long-fork")
+    size = options.group_size
 
     def key_name(group: int, member: int) -> str:
         return f"fork-{group:08d}-{member:04d}"
@@ -63,14 +71,14 @@ def long_fork(spec: TestSpec) -> Workload:
 
     workload = transactional(
         "long-fork",
-        steps(option, write=write, read=read),
+        steps(options, write=write, read=read),
         spec=spec,
-        generator=sliding_txns(draw, option),
+        generator=sliding_txns(draw, options),
         final_generator=final_by_key("read", len(spec.nodes)),
         functions=("write", "read"),
-        checkers={"long-fork": LongForkChecker(lawful=not promises(option, "prefix"))},
+        checkers={"long-fork": LongForkChecker(lawful=not guarantee.implies("prefix"))},
     )
-    if not needs_durability_check(option):
+    if not guarantee.needs_durability_check:
         return workload
     return with_durability(
         workload, spec, Register(), _accesses, "group {0[0]}: key {0[1]}".format

@@ -14,32 +14,29 @@ from __future__ import annotations
 from typing import Any, Final
 
 from splitbrain.checkers.transactions.evidence import Footprint
-from splitbrain.contracts.option import Option
+from splitbrain.contracts.option import option
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.workload import Transactions, Txn, TxnOptions, Workload
 from splitbrain.env.random import Stream
 from splitbrain.history.op import Op
 from splitbrain.workloads.snapshots import at_older_versions
 from splitbrain.workloads.txn_client import (
-    options_of,
     require_timestamps,
     run_micros,
-    settings,
     transactional,
+    txn_options,
 )
-from splitbrain.workloads.txn_keys import FinalTxns, sliding_txns
-from splitbrain.workloads.txn_micros import OPTIONS as OPTIONS_OF_MICROS
-from splitbrain.workloads.txn_micros import keys_of_micros
+from splitbrain.workloads.txn_keys import DrawTxn, FinalTxns, sliding_txns
+from splitbrain.workloads.txn_micros import MicroOptions, keys_of_micros
 
-OPTIONS = {
-    **OPTIONS_OF_MICROS,
-    "value-bytes": Option(
-        words="mix: length of the long values, which are a third of all",
-        default=400,
-        between=(0, 1_000_000),
-        whole=True,
-    ),
-}
+
+class MixOptions(MicroOptions):
+    value_bytes: int = option(
+        400, "Length of the long values in the mix workload, which are a third of all values."
+    )
+
+
+OPTIONS = MixOptions.declarations()
 
 _READS: Final = ("r", "r", "r", "lock", "scan")
 _CHANGES: Final = ("w", "w", "w", "delete", "delete", "insert")
@@ -52,26 +49,27 @@ _LAST_SCAN_SHARE: Final = 0.3
 def mix(spec: TestSpec) -> Workload:
     """Txn: reads, writes, deletes, scans, long values and old versions on the same keys."""
     require_timestamps("mix", spec)
-    option = settings(OPTIONS, spec)
-    locking = option["locking-reads"]
+    options = MixOptions.of(spec)
 
     async def act(session: Transactions, op: Op, foot: Footprint) -> Any:
         version, micros = op.value if op.f == "read-at" else (0, op.value)
-        options = options_of(option, op)
+        how = txn_options(options, op)
         if version:
-            options = TxnOptions(version=version, read_from=option["read-from"])
+            how = TxnOptions(version=version, read_from=options.read_from)
 
         async def body(txn: Txn) -> Any:
-            return await run_micros(txn, micros, _key_name, mode=options.mode, locking=locking)
+            return await run_micros(
+                txn, micros, _key_name, mode=how.mode, locking=options.locking_reads
+            )
 
-        results = await session.transact(body, options, foot)
+        results = await session.transact(body, how, foot)
         return [version, results] if version else results
 
     return transactional(
         "mix",
         act,
         spec=spec,
-        generator=at_older_versions(sliding_txns(_draw(option), option), fallback="txn"),
+        generator=at_older_versions(sliding_txns(_draw(options), options), fallback="txn"),
         final_generator=FinalTxns(
             read=lambda keys: ("txn", None, [["r", key, None] for key in keys]),
             keys_of=keys_of_micros,
@@ -87,10 +85,8 @@ def _key_name(key: int) -> str:
     return f"mix-{key:08d}"
 
 
-def _draw(option: Any) -> Any:
-    reads, length_max, long_bytes = (
-        option[name] for name in ("read-share", "txn-length", "value-bytes")
-    )
+def _draw(options: MixOptions) -> DrawTxn:
+    reads, length_max, long_bytes = options.read_share, options.txn_length, options.value_bytes
 
     def value(stream: Stream, unique: int) -> Any:
         if stream.random() * 3 >= 1:

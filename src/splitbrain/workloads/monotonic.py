@@ -15,25 +15,32 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.workload import Txn, Workload
 from splitbrain.env.random import Stream
 from splitbrain.history.op import Op
-from splitbrain.workloads import txn_client
 from splitbrain.workloads.durability import with_durability
 from splitbrain.workloads.txn_client import (
-    allows_lost_updates,
-    needs_durability_check,
-    orders_writes,
+    Guarantee,
+    TxnWorkloadOptions,
     read,
-    settings,
     steps,
     transactional,
 )
-from splitbrain.workloads.txn_keys import final_by_key, sliding_txns, txn_window
+from splitbrain.workloads.txn_keys import (
+    TxnWindow,
+    final_by_key,
+    sliding_txns,
+)
 
-OPTIONS = {**txn_client.OPTIONS, **txn_window(4, life=200)}
+
+class MonotonicOptions(TxnWorkloadOptions, TxnWindow):
+    keys = 4
+    key_life = 200
+
+
+OPTIONS = MonotonicOptions.declarations()
 
 
 def monotonic(spec: TestSpec) -> Workload:
     """Txn: counters and timestamps that only grow."""
-    option = settings(OPTIONS, spec)
+    options, guarantee = MonotonicOptions.of(spec), Guarantee.of(spec)
 
     async def inc(txn: Txn, op: Op, locking: bool) -> Any:
         key = f"counter-{op.key:08d}"
@@ -52,17 +59,17 @@ def monotonic(spec: TestSpec) -> Workload:
 
     workload = transactional(
         "monotonic",
-        steps(option, inc=inc, read=get),
+        steps(options, inc=inc, read=get),
         spec=spec,
-        generator=sliding_txns(draw, option),
+        generator=sliding_txns(draw, options),
         final_generator=final_by_key("read", len(spec.nodes)),
         functions=("inc", "read", *(("timestamp",) if spec.timestamps else ())),
-        checkers={"monotonic": MonotonicChecker(lawful=allows_lost_updates(option))},
+        checkers={"monotonic": MonotonicChecker(lawful=guarantee.allows_lost_updates)},
     )
-    if not needs_durability_check(option):
+    if not guarantee.needs_durability_check:
         return workload
-    lossy = allows_lost_updates(option)
-    data_type = Register(ordered=orders_writes(option)) if lossy else Counter()
+    lossy = guarantee.allows_lost_updates
+    data_type = Register(ordered=guarantee.orders_writes) if lossy else Counter()
     return with_durability(workload, spec, data_type, _accesses, "counter {}".format)
 
 

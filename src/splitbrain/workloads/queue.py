@@ -19,30 +19,46 @@ from splitbrain.checkers.linearizable.model import Action
 from splitbrain.checkers.linearizable.objects.queues import FifoQueue
 from splitbrain.checkers.queue import TAKEN, QueueChecker, checker_of_promise
 from splitbrain.checkers.verdict import Checker
-from splitbrain.contracts.option import values_of
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.workload import Queues, Taken, Txn, Workload
 from splitbrain.env.random import Stream
 from splitbrain.errors import Definite, HarnessError
 from splitbrain.history.history import History
 from splitbrain.history.op import Op
-from splitbrain.workloads import txn_client
 from splitbrain.workloads.clients import SessionClient
 from splitbrain.workloads.txn_client import (
-    promises,
+    Guarantee,
+    TxnWorkloadOptions,
     read,
-    refuse_lost_updates,
-    settings,
     steps,
     transactional,
 )
-from splitbrain.workloads.txn_keys import final_by_key, sliding_txns, txn_window
+from splitbrain.workloads.txn_keys import (
+    TxnWindow,
+    final_by_key,
+    sliding_txns,
+)
+
+
+class QueueOptions(TxnWorkloadOptions, TxnWindow):
+    keys = 4
+    key_life = 100
+
+
+OPTIONS = QueueOptions.declarations()
+
+_SYSTEM_QUEUE_LIFE = 1000
+"""A system's own queues are used for longer, because declaring one costs more than using it."""
+
+
+_FUNCTIONS = ("enqueue", "dequeue", "drain")
+
 
 _PREPARED_MAX = 16
 
 
 class QueueClient(SessionClient):
-    """Each operation is one call of a session.
+    """Each operation is one call of a ``Queues`` session.
 
     Args:
         queues: how many queues are in use when the test begins.
@@ -64,9 +80,7 @@ class QueueClient(SessionClient):
         Servers may not sync the metadata of a new queue at once, so a loss of power may remove it.
         """
         for number in range(min(self._queues, _PREPARED_MAX)):
-            with contextlib.suppress(
-                Exception
-            ):  # the first operation of the test will report it
+            with contextlib.suppress(Exception):  # the test's first operation will report it
                 await self._session.dequeue(f"queue-{number}")
 
     async def invoke(self, op: Op) -> Op:
@@ -87,14 +101,6 @@ class QueueClient(SessionClient):
         if op.f == "drain":
             return await session.drain(queue)
         raise HarnessError(f"a queue has no operation {op.f!r}")
-
-
-OPTIONS = {**txn_client.OPTIONS, **txn_window(4, life=100)}
-_SYSTEM_QUEUES = txn_window(4, life=1000)
-"""A system's own queues are used for longer, because declaring one costs more than using it."""
-
-
-_FUNCTIONS = ("enqueue", "dequeue", "drain")
 
 
 class _Queue:
@@ -175,19 +181,19 @@ def queue(spec: TestSpec) -> Workload:
         checkers: dict[str, Checker] = {"queue": checker_of_promise(spec.level or "fifo")}
         if spec.level == "linearizable":
             checkers["model"] = LinearizableChecker(UndrainedQueue())
-        window = values_of(_SYSTEM_QUEUES, spec.options)
+        window = QueueOptions.of(spec, key_life=_SYSTEM_QUEUE_LIFE)
         return Workload(
             name="queue",
             vocabulary="queue",
             generator=sliding_txns(_draw, window),
             final_generator=final_by_key("drain", 0),
-            client=partial(QueueClient, queues=window["keys"]),
+            client=partial(QueueClient, queues=window.keys),
             checkers=checkers,
             functions=_FUNCTIONS,
             answers=frozenset({"empty"}),
         )
-    option = settings(OPTIONS, spec)
-    refuse_lost_updates("queue", option)
+    options, guarantee = QueueOptions.of(spec), Guarantee.of(spec)
+    guarantee.reject_lost_updates("queue")
 
     async def enqueue(txn: Txn, op: Op, locking: bool) -> Any:
         await _Queue(txn, op.key, locking=locking).put(op.value)
@@ -199,15 +205,15 @@ def queue(spec: TestSpec) -> Workload:
     async def drain(txn: Txn, op: Op, locking: bool) -> Any:
         return await _Queue(txn, op.key, locking=locking).drain()
 
-    in_time = promises(option, "strong-snapshot-isolation")
+    in_time = guarantee.implies("strong-snapshot-isolation")
     checkers = {"queue": QueueChecker(in_time=in_time)}
     if in_time:
         checkers["model"] = LinearizableChecker(TransactionalQueue())
     return transactional(
         "queue",
-        steps(option, enqueue=enqueue, dequeue=dequeue, drain=drain),
+        steps(options, enqueue=enqueue, dequeue=dequeue, drain=drain),
         spec=spec,
-        generator=sliding_txns(_draw, option),
+        generator=sliding_txns(_draw, options),
         final_generator=final_by_key("drain", len(spec.nodes)),
         functions=_FUNCTIONS,
         checkers=checkers,

@@ -17,49 +17,45 @@ be lost under any promise.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from typing import Any
+
+import msgspec
 
 from splitbrain.checkers.convergence import ConvergenceChecker
 from splitbrain.checkers.durability.data_types import Register
 from splitbrain.checkers.linearizable.checker import LinearizableChecker
 from splitbrain.checkers.linearizable.model import make_model
 from splitbrain.checkers.staleness import StalenessChecker
-from splitbrain.checkers.verdict import Checker
-from splitbrain.contracts.generator import Generator
-from splitbrain.contracts.option import Option, values_of
+from splitbrain.contracts.shared_options import ConsistencyOptions
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.workload import Workload
 from splitbrain.env.random import Stream
 from splitbrain.workloads.clients import KvClient
 from splitbrain.workloads.durability import single_key, with_durability
 from splitbrain.workloads.keys import (
-    CONVERGE,
-    READ_SHARE,
-    STALENESS_BOUND,
+    ConvergenceOptions,
     FinalReads,
     FinalReadsByAll,
-    sliding,
-    window,
+    KeyWindow,
+    ReadShare,
+    StalenessOptions,
+    sliding_keys,
 )
 
-OPTIONS = {
-    **window(6),
-    "read-share": READ_SHARE.by_default(0.5),
-    "promise": Option(
-        words="register: linearizable, bounded-staleness or eventual",
-        default="linearizable",
-        one_of=("linearizable", "bounded-staleness", "eventual"),
-    ),
-    "staleness-bound": STALENESS_BOUND,
-    "converge-seconds": CONVERGE.by_default(2.0),
-}
+
+class RegisterOptions(
+    KeyWindow, ConsistencyOptions, StalenessOptions, ReadShare, ConvergenceOptions
+):
+    read_share = 0.5
+
+
+OPTIONS = RegisterOptions.declarations()
 
 
 def register(spec: TestSpec) -> Workload:
     """Reads and writes of distinct values on a sliding window of keys."""
-    option = values_of(OPTIONS, spec.options)
-    reads = option["read-share"]
+    options = RegisterOptions.of(spec)
+    reads = options.read_share
 
     def draw(stream: Stream, unique: int) -> tuple[str, Any]:
         return ("read", None) if stream.random() < reads else ("write", unique)
@@ -67,32 +63,25 @@ def register(spec: TestSpec) -> Workload:
     workload = Workload(
         name="register",
         vocabulary="kv",
-        generator=sliding(draw, option),
-        final_generator=_final_reads(option),
+        generator=sliding_keys(draw, options),
+        final_generator=FinalReads(),
         client=KvClient,
-        checkers=_checkers(option),
+        checkers={"linearizable": LinearizableChecker(make_model("register"))},
         functions=("read", "write"),
         methods=("get", "put"),
     )
-    if option["promise"] == "linearizable":
+    if options.promise == "linearizable":
         return workload
+    bound_s = options.staleness_bound if options.promise == "bounded-staleness" else None
+    workload = msgspec.structs.replace(
+        workload,
+        final_generator=FinalReadsByAll(wait_ns=int(options.converge_seconds * 1e9)),
+        checkers={
+            "staleness": StalenessChecker(bound_s=bound_s),
+            "convergence": ConvergenceChecker(settle_s=options.converge_seconds),
+        },
+    )
     return with_durability(workload, spec, Register(ordered=False), single_key("write"))
-
-
-def _final_reads(option: Mapping[str, Any]) -> Generator:
-    if option["promise"] == "linearizable":
-        return FinalReads()
-    return FinalReadsByAll(wait_ns=int(option["converge-seconds"] * 1e9))
-
-
-def _checkers(option: Mapping[str, Any]) -> Mapping[str, Checker]:
-    if option["promise"] == "linearizable":
-        return {"linearizable": LinearizableChecker(make_model("register"))}
-    bounded = option["promise"] == "bounded-staleness"
-    return {
-        "staleness": StalenessChecker(bound_s=option["staleness-bound"] if bounded else None),
-        "convergence": ConvergenceChecker(settle_s=option["converge-seconds"]),
-    }
 
 
 WORKLOADS = {"register": register}

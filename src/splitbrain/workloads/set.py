@@ -12,28 +12,37 @@ from __future__ import annotations
 from typing import Any
 
 from splitbrain.checkers.set_full import SetFullChecker
-from splitbrain.contracts.option import Option, values_of
+from splitbrain.contracts.option import option
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.workload import Kv, OpenKv, Workload
 from splitbrain.env.random import Stream
 from splitbrain.errors import HarnessError
 from splitbrain.history.op import Op
-from splitbrain.workloads.clients import CONTENDED, SessionClient, change, of_kind
+from splitbrain.workloads.clients import CONTENDED, CasOptions, SessionClient, change, of_kind
 from splitbrain.workloads.durability import with_catch_up
-from splitbrain.workloads.keys import READ_SHARE, TRIES, FinalReadsByAll, sliding, window
-
-LINEARIZABLE = Option(
-    words="set: false allows reads to miss recent elements",
-    default=True,
-    one_of=("true", "false"),
+from splitbrain.workloads.keys import (
+    FinalReadsByAll,
+    KeyWindow,
+    ReadShare,
+    sliding_keys,
 )
 
-OPTIONS = {
-    **window(4, least=200, most=400),
-    "read-share": READ_SHARE.by_default(0.4),
-    "linearizable": LINEARIZABLE,
-    "tries": TRIES.by_default(10),
-}
+
+class SetReads(ReadShare):
+    read_share = 0.4
+    linearizable: bool = option(
+        True,
+        "Require each read of a set to return all elements that were added before it began.",
+    )
+
+
+class SetOptions(KeyWindow, SetReads, CasOptions):
+    keys = 4
+    ops_per_key_min = 200
+    ops_per_key_max = 400
+
+
+OPTIONS = SetOptions.declarations()
 
 
 class SetClient(SessionClient):
@@ -58,8 +67,8 @@ class SetClient(SessionClient):
 
 def set_workload(spec: TestSpec) -> Workload:
     """Elements are added and must not get lost; at the end every worker reads all sets."""
-    option = values_of(OPTIONS, spec.options)
-    reads, tries = option["read-share"], option["tries"]
+    options = SetOptions.of(spec)
+    reads, tries = options.read_share, options.tries
 
     def draw(stream: Stream, unique: int) -> tuple[str, Any]:
         return ("read", None) if stream.random() < reads else ("add", unique)
@@ -67,15 +76,15 @@ def set_workload(spec: TestSpec) -> Workload:
     workload = Workload(
         name="set",
         vocabulary="kv",
-        generator=sliding(draw, option),
+        generator=sliding_keys(draw, options),
         final_generator=FinalReadsByAll(),
         client=lambda open_kv: SetClient(open_kv, tries),
-        checkers={"set": SetFullChecker(linearizable=bool(option["linearizable"]))},
+        checkers={"set": SetFullChecker(linearizable=options.linearizable)},
         functions=("add", "read"),
         methods=("get", "cas"),
         answers=frozenset({CONTENDED}),
     )
-    return workload if option["linearizable"] else with_catch_up(workload, spec)
+    return workload if options.linearizable else with_catch_up(workload, spec)
 
 
 WORKLOADS = {"set": set_workload}

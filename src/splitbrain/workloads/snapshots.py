@@ -15,7 +15,6 @@ older versions.  The age of what they read is measured, and ``staleness-bound`` 
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from typing import Any, Final
 
 import msgspec
@@ -27,40 +26,40 @@ from splitbrain.checkers.transactions.evidence import Footprint
 from splitbrain.checkers.verdict import Checker
 from splitbrain.checkers.version_age import VersionAgeChecker
 from splitbrain.contracts.generator import Context, Generator
-from splitbrain.contracts.option import MOST, Option
+from splitbrain.contracts.option import option
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.workload import Transactions, Txn, TxnOptions, Workload
 from splitbrain.env.random import Stream
 from splitbrain.errors import HarnessError
 from splitbrain.history.op import Op
-from splitbrain.workloads import txn_client
 from splitbrain.workloads.adaptive_generator import AdaptiveGenerator
 from splitbrain.workloads.durability import with_durability
-from splitbrain.workloads.keys import READ_SHARE, STALENESS_BOUND
-from splitbrain.workloads.long_fork import GROUP_SIZE
-from splitbrain.workloads.txn_client import (
-    needs_durability_check,
-    options_of,
-    orders_writes,
-    promises,
-    require_timestamps,
-    settings,
-    transactional,
+from splitbrain.workloads.keys import (
+    ReadShare,
+    StalenessOptions,
 )
-from splitbrain.workloads.txn_keys import final_by_key, sliding_txns, txn_window
+from splitbrain.workloads.long_fork import GroupOptions
+from splitbrain.workloads.txn_client import (
+    Guarantee,
+    TxnWorkloadOptions,
+    require_timestamps,
+    transactional,
+    txn_options,
+)
+from splitbrain.workloads.txn_keys import TxnWindow, final_by_key, sliding_txns
 
-OPTIONS = {
-    **txn_client.OPTIONS,
-    **txn_window(3, life=100),
-    "group-size": GROUP_SIZE,
-    "read-share": READ_SHARE.by_default(0.5),
-    "staleness-bound": STALENESS_BOUND,
-    "stay-s": Option(
-        words="versioned: seconds for which all reads use one older version; 0: each chooses its own",
-        default=0.0,
-        between=(0, MOST),
-    ),
-}
+
+class SnapshotOptions(TxnWorkloadOptions, TxnWindow, StalenessOptions, ReadShare, GroupOptions):
+    keys = 3
+    key_life = 100
+    stay_s: float = option(
+        0.0,
+        "Seconds for which all reads of the versioned workload use the same old version "
+        "(0: each read chooses its own).",
+    )
+
+
+OPTIONS = SnapshotOptions.declarations()
 
 _NEVER_RETIRED: Final = 1_000_000
 _TIMESTAMPS_MAX: Final = 1000
@@ -69,8 +68,8 @@ _TIMESTAMPS_MAX: Final = 1000
 
 def snapshot_reads(spec: TestSpec) -> Workload:
     """Txn: keys that are written together must be read together, twice in one snapshot."""
-    option = _options(spec)
-    size, reads = option["group-size"], option["read-share"]
+    options, guarantee = _options(spec), Guarantee.of(spec)
+    size, reads = options.group_size, options.read_share
 
     async def act(session: Transactions, op: Op, foot: Footprint) -> Any:
         names = [f"group-{op.key:08d}-{member:04d}" for member in range(size)]
@@ -88,11 +87,11 @@ def snapshot_reads(spec: TestSpec) -> Workload:
         if op.f not in ("write", "read"):
             raise HarnessError(f"snapshot-reads has no operation {op.f!r}")
         body = write if op.f == "write" else read_twice
-        options = options_of(option, op)
-        if op.f == "read" and _reads_stale(option):
+        how = txn_options(options, op)
+        if op.f == "read" and options.read_from == "stale":
             version = await session.safe_timestamp(names)
-            options = TxnOptions(version=version, read_from="stale")
-        return await session.transact(body, options, foot)
+            how = TxnOptions(version=version, read_from="stale")
+        return await session.transact(body, how, foot)
 
     def draw(stream: Stream, keys: tuple[int, ...], unique: int) -> tuple[str, Any, Any, int]:
         if stream.random() < reads:
@@ -103,16 +102,16 @@ def snapshot_reads(spec: TestSpec) -> Workload:
         "snapshot-reads",
         act,
         spec=spec,
-        generator=sliding_txns(draw, option),
+        generator=sliding_txns(draw, options),
         final_generator=final_by_key("read", len(spec.nodes)),
         functions=("write", "read"),
         checkers={
-            "snapshots": SnapshotChecker(lawful=not promises(option, "read-atomic")),
-            **_age_checkers(option, bound_s=option["staleness-bound"]),
+            "snapshots": SnapshotChecker(lawful=not guarantee.implies("read-atomic")),
+            **_age_checkers(options, bound_s=options.staleness_bound),
         },
         stale=True,
     )
-    if _reads_stale(option) or not needs_durability_check(option):
+    if options.read_from == "stale" or not guarantee.needs_durability_check:
         return workload
 
     def accesses(op: Op) -> list[Access]:
@@ -121,30 +120,30 @@ def snapshot_reads(spec: TestSpec) -> Workload:
         members = range(size) if op.f == "write" else ()
         return [("w", (op.key, member), op.value) for member in members]
 
-    data_type = Register(ordered=orders_writes(option))
+    data_type = Register(ordered=guarantee.orders_writes)
     return with_durability(
         workload, spec, data_type, accesses, "group {0[0]}: key {0[1]}".format
     )
 
 
-def _options(spec: TestSpec) -> Mapping[str, Any]:
+def _options(spec: TestSpec) -> SnapshotOptions:
     """The test's options, with defaults.
 
     A lock that was left on a retired key holds the safe timestamp back until it is collected.  So with
     stale reads keys are not retired.
     """
-    option = settings(OPTIONS, spec)
-    if _reads_stale(option) and "key-life" not in spec.options:
-        option["key-life"] = _NEVER_RETIRED
-    return option
+    options = SnapshotOptions.of(spec)
+    if options.read_from == "stale":
+        return SnapshotOptions.of(spec, key_life=_NEVER_RETIRED)
+    return options
 
 
-def _reads_stale(option: Mapping[str, Any]) -> bool:
-    return bool(option["read-from"] == "stale")
-
-
-def _age_checkers(option: Mapping[str, Any], *, bound_s: float | None) -> dict[str, Checker]:
-    return {"version-age": VersionAgeChecker(bound_s=bound_s)} if _reads_stale(option) else {}
+def _age_checkers(options: SnapshotOptions, *, bound_s: float | None) -> dict[str, Checker]:
+    return (
+        {"version-age": VersionAgeChecker(bound_s=bound_s)}
+        if options.read_from == "stale"
+        else {}
+    )
 
 
 class _Timestamps(msgspec.Struct, frozen=True):
@@ -200,7 +199,7 @@ def at_older_versions(
 def versioned(spec: TestSpec) -> Workload:
     """Txn: reads at older timestamps must return the version of that time."""
     require_timestamps("versioned", spec)
-    option = _options(spec)
+    options = _options(spec)
 
     async def act(session: Transactions, op: Op, foot: Footprint) -> Any:
         key = f"versioned-{op.key:08d}"
@@ -214,15 +213,15 @@ def versioned(spec: TestSpec) -> Workload:
 
         if op.f == "read-at":
             version = int(op.value[0])
-            options = TxnOptions(version=version, read_from=option["read-from"])
-            return [version, await session.transact(get, options, foot)]
+            how = TxnOptions(version=version, read_from=options.read_from)
+            return [version, await session.transact(get, how, foot)]
         if op.f not in ("write", "read"):
             raise HarnessError(f"versioned has no operation {op.f!r}")
         body = write if op.f == "write" else get
-        return await session.transact(body, options_of(option, op), foot)
+        return await session.transact(body, txn_options(options, op), foot)
 
     def draw(stream: Stream, keys: tuple[int, ...], unique: int) -> tuple[str, Any, Any, int]:
-        if stream.random() < option["read-share"]:
+        if stream.random() < options.read_share:
             f = stream.choice(("read", "read-at", "read-at"))
             return f, stream.choice(keys), None, unique
         return "write", stream.choice(keys), unique, unique + 1
@@ -231,10 +230,10 @@ def versioned(spec: TestSpec) -> Workload:
         "versioned",
         act,
         spec=spec,
-        generator=at_older_versions(sliding_txns(draw, option), option["stay-s"]),
+        generator=at_older_versions(sliding_txns(draw, options), options.stay_s),
         final_generator=final_by_key("read", len(spec.nodes)),
         functions=("write", "read", "read-at"),
-        checkers={"versioned": VersionedChecker(), **_age_checkers(option, bound_s=None)},
+        checkers={"versioned": VersionedChecker(), **_age_checkers(options, bound_s=None)},
         answers={"collected"},
         stale=True,
     )

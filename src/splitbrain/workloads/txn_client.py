@@ -19,7 +19,7 @@ Micro-operations, the lists of ``txn`` operations, with the workload's keys:
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
-from typing import Any, Final, Self
+from typing import Any, Final, Literal, Self
 
 import msgspec
 
@@ -29,7 +29,8 @@ from splitbrain.checkers.transactions.invariants import InvariantChecker
 from splitbrain.checkers.transactions.timestamps import TimestampChecker
 from splitbrain.checkers.verdict import Checker
 from splitbrain.contracts.generator import Generator
-from splitbrain.contracts.option import Option, values_of
+from splitbrain.contracts.option import option
+from splitbrain.contracts.shared_options import ConsistencyOptions
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.workload import (
     OpenTransactions,
@@ -52,42 +53,20 @@ from splitbrain.history.op import Op
 from splitbrain.workloads.clients import SessionClient, close_session, of_kind
 from splitbrain.workloads.txn_keys import FINAL
 
-OPTIONS = {
-    "txn-mode": Option(
-        words="transactions: optimistic, pessimistic, or both, half of each",
-        default="optimistic",
-        one_of=("optimistic", "pessimistic", "both"),
-    ),
-    "isolation": Option(
-        words="transactions: the isolation level, by the system's own name",
-        default="snapshot",
-        one_of=(
-            "snapshot",
-            "read-uncommitted",
-            "read-committed",
-            "repeatable-read",
-            "serializable",
-        ),
-    ),
-    "level": Option(words="transactions: the isolation level that checkers require"),
-    "commit-path": Option(
-        words="transactions: 2pc, by-region, parallel, async, 1pc or group; mixed: by turns; default: "
-        "the system's",
-        default="",
-        one_of=("", "2pc", "by-region", "parallel", "async", "1pc", "group", "mixed"),
-    ),
-    "locking-reads": Option(
-        words="transactions: false makes pessimistic ones read without locks",
-        default=True,
-        one_of=("true", "false"),
-    ),
-    "read-from": Option(
-        words="who serves reads: leader, follower, closest, stale or eventual",
-        default="leader",
-        one_of=("leader", "follower", "closest", "stale", "eventual"),
-    ),
-}
-"""Options of every transactional workload."""
+
+class TxnWorkloadOptions(ConsistencyOptions, owner="workloads"):
+    """Options of every transactional workload."""
+
+    commit_path: Literal[
+        "", "2pc", "by-region", "parallel", "async", "1pc", "group", "mixed"
+    ] = option(
+        "",
+        "Protocol by which transactions commit. With mixed, they alternate between protocols. "
+        "By default the system chooses.",
+    )
+
+
+OPTIONS = TxnWorkloadOptions.declarations()
 
 WITHOUT_LOCKS: Final = "prefix"
 """Reads use a current snapshot, but concurrent updates may be lost."""
@@ -184,24 +163,24 @@ def _completion(op: Op, kind: Any, error: str, ext: Mapping[str, Any]) -> Op:
     return msgspec.structs.replace(op, type=kind, error=text, ext=ext or None)
 
 
-def options_of(option: Mapping[str, Any], op: Op) -> TxnOptions:
+def txn_options(options: TxnWorkloadOptions, op: Op) -> TxnOptions:
     """How to run an operation's transaction; with mode ``both`` half of them are pessimistic.
 
     Stale reads need a version: a transaction without one reads from leaders.  Final reads have to see
     every acknowledged write.  Read committed does not promise that, so they read a snapshot; nor do
     replicas that answer from their own state, so they read from the leader.
     """
-    mode = option["txn-mode"]
+    mode = options.txn_mode
     if mode == "both":
         # Not the parity of the index: under a steady load all invocations have the same one.
         mode = "pessimistic" if op.index.bit_count() % 2 else "optimistic"
-    isolation = option["isolation"]
+    isolation: Any = options.isolation  # a system with other levels follows its own setting
     if op.ext == FINAL and isolation == "read-committed":
         isolation = "snapshot"
-    path = option["commit-path"]
+    path: str = options.commit_path
     if path == "mixed":
         path = _MIXED_PATHS[op.index // 2 % len(_MIXED_PATHS)]
-    read_from = option["read-from"]
+    read_from = options.read_from
     if read_from == "stale" or (op.ext == FINAL and read_from == "eventual"):
         read_from = "leader"
     return TxnOptions(
@@ -214,16 +193,16 @@ def options_of(option: Mapping[str, Any], op: Op) -> TxnOptions:
     )
 
 
-def steps(option: Mapping[str, Any], **steps_by_function: Step) -> Act:
+def steps(options: TxnWorkloadOptions, **steps_by_function: Step) -> Act:
     """Does each operation in one transaction, by the step for its function."""
 
     async def act(session: Transactions, op: Op, foot: Footprint) -> Any:
         if op.f not in steps_by_function:
             raise HarnessError(f"this workload has no operation {op.f!r}")
-        options = options_of(option, op)
-        locking = options.mode == "pessimistic" and option["locking-reads"]
+        how = txn_options(options, op)
+        locking = how.mode == "pessimistic" and options.locking_reads
         return await session.transact(
-            lambda txn: steps_by_function[op.f](txn, op, locking), options, foot
+            lambda txn: steps_by_function[op.f](txn, op, locking), how, foot
         )
 
     return act
@@ -261,29 +240,57 @@ def transactional(
     )
 
 
-def settings(declared: Mapping[str, Option], spec: TestSpec) -> dict[str, Any]:
-    """The options of a transactional workload, and the level by which it is judged."""
-    option = values_of(declared, spec.options)
-    option["level"] = spec.level or _promised_level(option)
-    option["timestamps"] = spec.timestamps
-    return option
+class Guarantee(msgspec.Struct, frozen=True):
+    """The isolation level that a test is checked against, and whether transactions have timestamps."""
+
+    level: str
+    timestamps: bool
+
+    @classmethod
+    def of(cls, spec: TestSpec) -> Self:
+        return cls(spec.level or _promised_level(TxnWorkloadOptions.of(spec)), spec.timestamps)
+
+    def implies(self, level: str) -> bool:
+        return level in weaker(self.level)
+
+    @property
+    def allows_lost_updates(self) -> bool:
+        return not self.implies("update-atomic")
+
+    @property
+    def needs_durability_check(self) -> bool:
+        """False if the check by timestamps already finds every lost write, and explains it better."""
+        return not (self.timestamps and self.implies("strong-snapshot-isolation"))
+
+    @property
+    def orders_writes(self) -> bool:
+        """Whether a write must replace every value that was acknowledged before it began."""
+        return self.implies("strong-read-uncommitted") or not self.allows_lost_updates
+
+    def reject_lost_updates(self, workload: str) -> None:
+        """Raise RequestError if the level allows lost updates, which the workload would report."""
+        if self.allows_lost_updates:
+            raise RequestError(
+                f"{workload}: {self.level} allows lost updates; choose "
+                "isolation=serializable, or a level and locks that rule them out"
+            )
 
 
-def _promised_level(option: Mapping[str, Any]) -> str:
-    """The isolation level that transactions of minitikv and TiKV promise.
+def _promised_level(options: TxnWorkloadOptions) -> str:
+    """The isolation level that follows from the options, for a system that declares none.
 
     Pessimistic transactions that lock what they read are ordered by their locks.  Without those locks
     updates may be lost, but the reads of a serializable one must still be valid when it commits.
     """
-    if option["isolation"] == "serializable":
+    if options.isolation == "serializable":
         return "strong-serializable"
-    if option["isolation"] == "read-committed":
+    if options.isolation == "read-committed":
         return "read-committed"
-    if option["txn-mode"] != "optimistic" and not option["locking-reads"]:
+    if options.txn_mode != "optimistic" and not options.locking_reads:
         return WITHOUT_LOCKS
     return (
         "strong-serializable"
-        if option["txn-mode"] == "pessimistic"
+        if options.txn_mode == "pessimistic"
         else "strong-snapshot-isolation"
     )
 
@@ -297,39 +304,6 @@ def require_timestamps(name: str, spec: TestSpec) -> None:
     if not spec.timestamps:
         raise Unsupported(
             f"{name} needs the timestamps of transactions, which {spec.system} does not report"
-        )
-
-
-def promises(option: Mapping[str, Any], level: str) -> bool:
-    """Whether the level by which the test is judged implies another."""
-    return level in weaker(option["level"])
-
-
-def allows_lost_updates(option: Mapping[str, Any]) -> bool:
-    """Whether the isolation level allows lost updates."""
-    return not promises(option, "update-atomic")
-
-
-def needs_durability_check(option: Mapping[str, Any]) -> bool:
-    """False if the check by timestamps already finds every lost write, and can explain it better."""
-    return not (option["timestamps"] and promises(option, "strong-snapshot-isolation"))
-
-
-def orders_writes(option: Mapping[str, Any]) -> bool:
-    """Whether a write must replace every value that was acknowledged before it began."""
-    return promises(option, "strong-read-uncommitted") or not allows_lost_updates(option)
-
-
-def refuse_lost_updates(name: str, option: Mapping[str, Any]) -> None:
-    """Reject a level that does not guarantee what the workload checks.
-
-    Raises:
-        RequestError: updates may be lost.
-    """
-    if allows_lost_updates(option):
-        raise RequestError(
-            f"{name}: {option['level']} allows lost updates; choose "
-            "isolation=serializable, or a level and locks that rule them out"
         )
 
 
@@ -348,15 +322,7 @@ async def run_micros(
 ) -> list[list[Any]]:
     """Do micro-operations in order; return the same list with the results of reads.
 
-    Args:
-        txn: the transaction.
-        micros: see the module.
-        naming: from the workload's keys to the system's.
-        mode: of the transaction.
-        locking: whether reads of a pessimistic transaction lock.
-
-    Raises:
-        HarnessError: an unknown micro-operation.
+    ``mode`` is that of the transaction.  With ``locking``, the reads of a pessimistic one lock.
     """
     pessimistic = mode == "pessimistic"
     results: list[list[Any]] = []

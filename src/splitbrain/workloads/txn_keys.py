@@ -3,7 +3,7 @@
 As :mod:`.keys`, but an operation touches several keys at once.  At the end come final reads of every
 key that was ever used, a few in each transaction, and then a dump of each node.
 
-Final reads are marked by their ``ext``: :func:`.txn_client.options_of` never runs them at read
+Final reads are marked by their ``ext``: :func:`.txn_client.txn_options` never runs them at read
 committed.  Such reads ignore locks.  But an acknowledged async commit may still consist of locks only,
 and if its client has crashed, only a read that resolves locks completes it.
 """
@@ -16,13 +16,25 @@ from typing import Any, Final, Literal
 import msgspec
 
 from splitbrain.contracts.generator import PENDING, Context, Emit, Generator, Pending
-from splitbrain.contracts.option import MOST, Option
+from splitbrain.contracts.option import MOST, option
 from splitbrain.env.random import Stream
 from splitbrain.history.op import Op
-from splitbrain.workloads.keys import KEY_SKEW, KEYS, hot_key_count
+from splitbrain.workloads.keys import (
+    Window,
+    hot_key_count,
+)
 
 FINAL: Final = {"final": True}
 """The ``ext`` of final reads."""
+
+
+class TxnWindow(Window):
+    key_life: int = option(
+        40,
+        "Number of transactions after which the oldest key in use is retired.",
+        between=(1, MOST),
+    )
+
 
 DrawTxn = Callable[[Stream, tuple[int, ...], int], tuple[str, Any, Any, int]]
 """Draws (f, key, value, next unique integer) of an operation over the keys in use."""
@@ -32,10 +44,9 @@ class SlidingTxns(msgspec.Struct, frozen=True, kw_only=True):
     """Endless random transactions over the window, whose oldest key is retired periodically.
 
     Attributes:
-        draw: draws the operation.
         width: keys in use at once.
         life: the number of operations after which the oldest key is retired.
-        skew: see KEY_SKEW.
+        skew: the option ``key-skew``.
     """
 
     draw: DrawTxn
@@ -74,21 +85,9 @@ class SlidingTxns(msgspec.Struct, frozen=True, kw_only=True):
         return self
 
 
-def txn_window(keys: int, life: int) -> Mapping[str, Option]:
-    """The options of :func:`sliding_txns`, with their defaults."""
-    age = Option(
-        words="transactions: operations after which the oldest key in use is retired",
-        default=life,
-        between=(1, MOST),
-        whole=True,
-    )
-    return {"keys": KEYS.by_default(keys), "key-life": age, "key-skew": KEY_SKEW}
-
-
-def sliding_txns(draw: DrawTxn, option: Mapping[str, Any]) -> SlidingTxns:
-    """The window that a workload's options ask for."""
+def sliding_txns(draw: DrawTxn, options: TxnWindow) -> SlidingTxns:
     return SlidingTxns(
-        draw=draw, width=option["keys"], life=option["key-life"], skew=option["key-skew"]
+        draw=draw, width=options.keys, life=options.key_life, skew=options.key_skew
     )
 
 

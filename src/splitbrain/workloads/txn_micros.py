@@ -27,38 +27,35 @@ from splitbrain.checkers.isolation.checker import (
 )
 from splitbrain.checkers.transactions.evidence import Footprint
 from splitbrain.checkers.verdict import Checker
-from splitbrain.contracts.option import MOST, Option
+from splitbrain.contracts.option import MOST, option
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.workload import Transactions, Txn, Workload
 from splitbrain.env.random import Stream
 from splitbrain.history.op import Op
-from splitbrain.workloads import txn_client
 from splitbrain.workloads.durability import with_durability
-from splitbrain.workloads.keys import READ_SHARE
+from splitbrain.workloads.keys import (
+    ReadShare,
+)
 from splitbrain.workloads.txn_client import (
     WITHOUT_LOCKS,
-    allows_lost_updates,
-    options_of,
-    orders_writes,
-    promises,
+    Guarantee,
+    TxnWorkloadOptions,
     require_timestamps,
     run_micros,
-    settings,
     transactional,
+    txn_options,
 )
-from splitbrain.workloads.txn_keys import DrawTxn, FinalTxns, sliding_txns, txn_window
+from splitbrain.workloads.txn_keys import DrawTxn, FinalTxns, TxnWindow, sliding_txns
 
-OPTIONS = {
-    **txn_client.OPTIONS,
-    **txn_window(5, life=40),
-    "txn-length": Option(
-        words="append, wr, txn-kv: maximum number of micro-operations per transaction",
-        default=4,
-        between=(1, MOST),
-        whole=True,
-    ),
-    "read-share": READ_SHARE.by_default(0.5),
-}
+
+class MicroOptions(TxnWorkloadOptions, TxnWindow, ReadShare):
+    keys = 5
+    txn_length: int = option(
+        4, "Maximum number of micro-operations in one transaction.", between=(1, MOST)
+    )
+
+
+OPTIONS = MicroOptions.declarations()
 
 _CHANGES: Final = {
     "append": ("append",),
@@ -99,29 +96,30 @@ def keys_of_micros(op: Op) -> Iterable[int]:
 
 
 def _workload(name: str, spec: TestSpec) -> Workload:
-    option = settings(OPTIONS, spec)
-    locking = option["locking-reads"]
+    options, guarantee = MicroOptions.of(spec), Guarantee.of(spec)
 
     def naming(key: Any) -> str:
         return f"{name}-{key:08d}"
 
     async def act(session: Transactions, op: Op, foot: Footprint) -> Any:
-        options = options_of(option, op)
+        how = txn_options(options, op)
         transact_whole = getattr(session, "whole", None)
         if transact_whole is not None:
             return await transact_whole(op.value)
 
         async def body(txn: Txn) -> Any:
-            return await run_micros(txn, op.value, naming, mode=options.mode, locking=locking)
+            return await run_micros(
+                txn, op.value, naming, mode=how.mode, locking=options.locking_reads
+            )
 
-        return await session.transact(body, options, foot)
+        return await session.transact(body, how, foot)
 
     workload = transactional(
         name,
         act,
         spec=spec,
         generator=sliding_txns(
-            _draw_mini(option["read-share"]) if name == "mini" else _draw(name, option), option
+            _draw_mini(options.read_share) if name == "mini" else _draw(name, options), options
         ),
         final_generator=FinalTxns(
             read=lambda keys: ("txn", None, [["r", key, None] for key in keys]),
@@ -129,14 +127,14 @@ def _workload(name: str, spec: TestSpec) -> Workload:
             nodes=len(spec.nodes),
         ),
         functions=("txn",),
-        checkers=_client_checkers(name, option),
+        checkers=_client_checkers(name, guarantee),
         answers={"compare-failed"},
     )
     methods = () if name == "txn-kv" else (("whole", "transact"),)
     workload = msgspec.structs.replace(workload, methods=methods)
-    data_type = Elements() if name == "append" else Register(ordered=orders_writes(option))
+    data_type = Elements() if name == "append" else Register(ordered=guarantee.orders_writes)
     durable = with_durability(workload, spec, data_type, _accesses)
-    if _checks_durability(name, option):
+    if _checks_durability(name, guarantee):
         return durable
     if spec.timestamps:
         return workload
@@ -144,15 +142,15 @@ def _workload(name: str, spec: TestSpec) -> Workload:
     return msgspec.structs.replace(workload, durability=durable.durability)
 
 
-def _checks_durability(name: str, option: Mapping[str, Any]) -> bool:
+def _checks_durability(name: str, guarantee: Guarantee) -> bool:
     """Whether the run needs the durability check.
 
     Where reads must be current, a missing write already violates the isolation level.  Where appends
     may overwrite each other, a missing element is no anomaly.
     """
-    if name == "txn-kv" or promises(option, "strong-snapshot-isolation"):
+    if name == "txn-kv" or guarantee.implies("strong-snapshot-isolation"):
         return False
-    return name != "append" or not (allows_lost_updates(option) and option["timestamps"])
+    return name != "append" or not (guarantee.allows_lost_updates and guarantee.timestamps)
 
 
 def _accesses(op: Op) -> Sequence[Access]:
@@ -166,24 +164,24 @@ def _accesses(op: Op) -> Sequence[Access]:
     ]
 
 
-def _client_checkers(name: str, option: Mapping[str, Any]) -> Mapping[str, Checker]:
+def _client_checkers(name: str, guarantee: Guarantee) -> Mapping[str, Checker]:
     """The checkers that need only the clients' history.
 
     If an append is a read and a write, and updates may be lost, lists do not show the order of appends.
     """
     if name in ("wr", "mini"):
         # Registers do not show the order of commits, which "prefix" is about.
-        level = "strong-session-causal" if option["level"] == WITHOUT_LOCKS else option["level"]
+        level = "strong-session-causal" if guarantee.level == WITHOUT_LOCKS else guarantee.level
         checker: IsolationChecker = RwRegisterChecker(level)
-    elif name != "append" or (allows_lost_updates(option) and option["timestamps"]):
+    elif name != "append" or (guarantee.allows_lost_updates and guarantee.timestamps):
         return {}
     else:
-        checker = ListAppendChecker(option["level"])
-    return {"isolation": checker.for_run(durability=_checks_durability(name, option))}
+        checker = ListAppendChecker(guarantee.level)
+    return {"isolation": checker.for_run(durability=_checks_durability(name, guarantee))}
 
 
-def _draw(name: str, option: Mapping[str, Any]) -> DrawTxn:
-    read_share, length_max = option["read-share"], option["txn-length"]
+def _draw(name: str, options: MicroOptions) -> DrawTxn:
+    read_share, length_max = options.read_share, options.txn_length
 
     def draw(stream: Stream, keys: tuple[int, ...], unique: int) -> tuple[str, Any, Any, int]:
         micros: list[list[Any]] = []

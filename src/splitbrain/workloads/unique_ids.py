@@ -16,16 +16,23 @@ from __future__ import annotations
 from typing import Any
 
 from splitbrain.checkers.unique_ids import UniqueIdsChecker
-from splitbrain.contracts.option import values_of
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.workload import Kv, OpenKv, Workload
 from splitbrain.errors import HarnessError
 from splitbrain.harness.generator import repeat
 from splitbrain.history.op import Op
-from splitbrain.workloads.clients import CONTENDED, SessionClient, change
-from splitbrain.workloads.keys import KEYS, TRIES
+from splitbrain.workloads.clients import CONTENDED, CasOptions, SessionClient, change
+from splitbrain.workloads.keys import (
+    KeyCount,
+)
 
-OPTIONS = {"keys": KEYS.by_default(8), "tries": TRIES.by_default(20)}
+
+class UniqueIdsOptions(CasOptions, KeyCount):
+    keys = 8
+    tries = 20
+
+
+OPTIONS = UniqueIdsOptions.declarations()
 
 
 class IdsClient(SessionClient):
@@ -56,8 +63,8 @@ class IdsClient(SessionClient):
 
 def unique_ids(spec: TestSpec) -> Workload:
     """Ids from shared counters; no id may be given twice."""
-    option = values_of(OPTIONS, spec.options)
-    counters, tries = option["keys"], option["tries"]
+    options = UniqueIdsOptions.of(spec)
+    counters, tries = options.keys, options.tries
     return Workload(
         name="unique-ids",
         vocabulary="kv",

@@ -16,25 +16,32 @@ from splitbrain.contracts.workload import Txn, Workload
 from splitbrain.env.random import Stream
 from splitbrain.errors import Definite
 from splitbrain.history.op import Op
-from splitbrain.workloads import txn_client
 from splitbrain.workloads.durability import with_durability
 from splitbrain.workloads.txn_client import (
-    needs_durability_check,
-    orders_writes,
-    promises,
+    Guarantee,
+    TxnWorkloadOptions,
     read,
-    settings,
     steps,
     transactional,
 )
-from splitbrain.workloads.txn_keys import final_by_key, sliding_txns, txn_window
+from splitbrain.workloads.txn_keys import (
+    TxnWindow,
+    final_by_key,
+    sliding_txns,
+)
 
-OPTIONS = {**txn_client.OPTIONS, **txn_window(2, life=60)}
+
+class WriteSkewOptions(TxnWorkloadOptions, TxnWindow):
+    keys = 2
+    key_life = 60
+
+
+OPTIONS = WriteSkewOptions.declarations()
 
 
 def write_skew(spec: TestSpec) -> Workload:
     """Txn: one doctor of each pair must stay on call; snapshot isolation may violate this."""
-    option = settings(OPTIONS, spec)
+    options, guarantee = WriteSkewOptions.of(spec), Guarantee.of(spec)
 
     def doctor(op: Op, member: int) -> str:
         return f"call-{op.key:08d}-{member}"
@@ -65,17 +72,17 @@ def write_skew(spec: TestSpec) -> Workload:
 
     workload = transactional(
         "write-skew",
-        steps(option, **{"leave": leave, "return": come_back, "read": read_both}),
+        steps(options, **{"leave": leave, "return": come_back, "read": read_both}),
         spec=spec,
-        generator=sliding_txns(draw, option),
+        generator=sliding_txns(draw, options),
         final_generator=final_by_key("read", len(spec.nodes)),
         functions=("leave", "return", "read"),
-        checkers={"write-skew": WriteSkewChecker(lawful=not promises(option, "serializable"))},
+        checkers={"write-skew": WriteSkewChecker(lawful=not guarantee.implies("serializable"))},
         answers={"alone"},
     )
-    if not needs_durability_check(option):
+    if not guarantee.needs_durability_check:
         return workload
-    data_type = Register("on", ordered=orders_writes(option))
+    data_type = Register("on", ordered=guarantee.orders_writes)
     return with_durability(
         workload, spec, data_type, _accesses, "pair {0[0]}: doctor {0[1]}".format
     )

@@ -1,0 +1,29 @@
+"""Released helpers of workloads still accept options as dictionaries."""
+
+import pytest
+
+from splitbrain.errors import RequestError
+from splitbrain.history.op import Op
+from splitbrain.workloads.keys import sliding
+from splitbrain.workloads.txn_client import lawful_losses, options_of, promised
+
+
+def test_sliding_takes_a_dictionary():
+    option = {"keys": 3, "ops-per-key-min": 7, "ops-per-key-max": 9, "key-skew": 1.5}
+    window = sliding(lambda stream, unique: ("read", None), option)
+    assert (window.width, window.least, window.most, window.skew) == (3, 7, 9, 1.5)
+
+
+def test_options_of_takes_a_dictionary():
+    option = {"txn-mode": "pessimistic", "commit-path": "async", "isolation": "serializable"}
+    how = options_of(option, Op(index=0, process=0, type="invoke", f="read"))
+    assert (how.mode, how.path, how.isolation) == ("pessimistic", "async", "serializable")
+
+
+def test_the_level_in_a_dictionary_decides_about_lost_updates():
+    assert lawful_losses({"level": "read-committed"})
+    assert lawful_losses({"txn-mode": "pessimistic", "locking-reads": False})
+    assert not lawful_losses({"level": "serializable"})
+    promised("bank", {"level": "serializable"})
+    with pytest.raises(RequestError, match="bank: read-committed allows lost updates"):
+        promised("bank", {"level": "read-committed"})
