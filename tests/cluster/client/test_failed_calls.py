@@ -25,13 +25,13 @@ from splitbrain.cluster.client.txn import TxnClient
 from splitbrain.cluster.messages import pd
 from splitbrain.cluster.messages.region_errors import ServerIsBusy
 from splitbrain.cluster.messages.txn import Get, GetReply
-from splitbrain.cluster.rpc.channel_options import SERVER
 from splitbrain.cluster.rpc.grpc_caller import GrpcCaller
 from splitbrain.cluster.rpc.handlers import service
 from splitbrain.cluster.rpc.node_names import Names
 from splitbrain.cluster.rpc.tikv_methods import METHODS
 from splitbrain.cluster.rpc.tikv_service import TikvService
 from splitbrain.env import Caller, Pacer
+from splitbrain.env.grpc_channels import SERVER
 from splitbrain.env.random import Random
 from splitbrain.env.real import RealPacer
 from splitbrain.errors import Definite, Undetermined

@@ -6,7 +6,7 @@ from pathlib import Path
 
 from grpc._cython import cygrpc
 
-from splitbrain.cluster.rpc.channel_options import CHANNEL, FOREIGN_CHANNEL, SERVER
+from splitbrain.env.grpc_channels import CHANNEL, FOREIGN_CHANNEL, SERVER
 
 
 def test_grpc_knows_each_option() -> None:

@@ -36,7 +36,6 @@ from splitbrain.cluster.messages import pd
 from splitbrain.cluster.messages.context import ReplicaRead
 from splitbrain.cluster.messages.pd_stores import PdStoreRequest
 from splitbrain.cluster.rpc import pd_methods, tikv_methods
-from splitbrain.cluster.rpc.channel_options import CHANNEL, FOREIGN_CHANNEL
 from splitbrain.cluster.rpc.minitikv_service import OWN_PATH
 from splitbrain.cluster.rpc.node_names import Names
 from splitbrain.cluster.rpc.pd_errors import DETAIL, decode_detail
@@ -45,6 +44,7 @@ from splitbrain.cluster.rpc.protobuf_fields import Method, UnsupportedMessage
 from splitbrain.cluster.rpc.streams import BatchStream, Stream, TsoStream
 from splitbrain.cluster.rpc.tls import Tls
 from splitbrain.cluster.rpc.wait_connected import wait_connected
+from splitbrain.env.grpc_channels import CHANNEL, FOREIGN_CHANNEL
 
 _EXTENDED_REQUESTS = {pd.GetClusterInfo, *get_args(PdStoreRequest)}
 """Requests with more fields than TiKV's protocol has; they use ``minitikv_service``."""
