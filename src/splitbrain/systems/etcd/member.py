@@ -12,8 +12,7 @@ import grpc.aio
 import msgspec
 
 import splitbrain.systems.etcd.etcd_pb2 as pb
-from splitbrain.cluster.rpc.wait_connected import wait_connected
-from splitbrain.env.grpc_channels import FOREIGN_CHANNEL
+from splitbrain.env.grpc_channels import FOREIGN_CHANNEL, wait_connected
 from splitbrain.errors import Definite, Undetermined
 from splitbrain.systems.etcd.outcome import outcome
 
