@@ -23,14 +23,14 @@ from typing import TYPE_CHECKING, Any
 if TYPE_CHECKING:
     from splitbrain.cluster.client.options import ClientOptions, TxnOptions
     from splitbrain.cluster.connection import Client, connect
-    from splitbrain.cluster.rpc.tls import Tls
+    from splitbrain.env.grpc_channels import Tls
 
 __all__ = ["Client", "ClientOptions", "Tls", "TxnOptions", "connect"]
 
 _HOMES = {
     "Client": "splitbrain.cluster.connection",
     "ClientOptions": "splitbrain.cluster.client.options",
-    "Tls": "splitbrain.cluster.rpc.tls",
+    "Tls": "splitbrain.env.grpc_channels",
     "TxnOptions": "splitbrain.cluster.client.options",
     "connect": "splitbrain.cluster.connection",
 }

@@ -30,7 +30,7 @@ from splitbrain.cluster.client.raw import RawClient, RawOptions
 from splitbrain.cluster.client.region_client import RegionClient
 from splitbrain.cluster.client.txn import Transaction, TxnClient
 from splitbrain.cluster.discovery import DiscoveredCluster, discover, is_address
-from splitbrain.cluster.rpc.tls import Tls
+from splitbrain.env.grpc_channels import Tls
 from splitbrain.env.random import Random
 from splitbrain.env.real import RealPacer
 from splitbrain.errors import RequestError

@@ -31,8 +31,8 @@ from splitbrain.cluster.messages.txn import Scan
 from splitbrain.cluster.mvcc.codec import TS_MAX, decode_key
 from splitbrain.cluster.rpc.grpc_caller import GrpcCaller
 from splitbrain.cluster.rpc.node_names import Names, NumberedNames
-from splitbrain.cluster.rpc.tls import Tls
 from splitbrain.env import Caller, Pacer
+from splitbrain.env.grpc_channels import Tls
 from splitbrain.env.random import Stream
 from splitbrain.errors import Definite, HostError
 

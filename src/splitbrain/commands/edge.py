@@ -65,7 +65,7 @@ def edge(
     need_driver("uvicorn", "edge")
     from splitbrain.cluster.edge.proxy import EdgeOptions
     from splitbrain.cluster.edge.server import serve_edge
-    from splitbrain.cluster.rpc.tls import Tls
+    from splitbrain.env.grpc_channels import Tls
 
     if (cert or key) and not ca:
         raise RequestError("--cert and --key go with --ca")

@@ -10,7 +10,7 @@ from splitbrain.cluster.client.txn import Transaction
 from splitbrain.cluster.connection import Client, connect
 from splitbrain.cluster.edge.core import Answer, Batch, key_bytes
 from splitbrain.cluster.edge.deliver import deliver
-from splitbrain.cluster.rpc.tls import Tls
+from splitbrain.env.grpc_channels import Tls
 
 
 class ClusterLink:

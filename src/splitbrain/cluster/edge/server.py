@@ -21,7 +21,7 @@ from splitbrain.cluster.edge.http import application
 from splitbrain.cluster.edge.link import ClusterLink
 from splitbrain.cluster.edge.proxy import EdgeOptions, EdgeProxy
 from splitbrain.cluster.edge.queue import Queue
-from splitbrain.cluster.rpc.tls import Tls
+from splitbrain.env.grpc_channels import Tls
 from splitbrain.env.http_server import listen, uvicorn_config
 from splitbrain.env.real import RealPacer
 from splitbrain.env.signals import Signals

@@ -42,8 +42,7 @@ from splitbrain.cluster.rpc.pd_errors import DETAIL, decode_detail
 from splitbrain.cluster.rpc.pd_methods import TSO
 from splitbrain.cluster.rpc.protobuf_fields import Method, UnsupportedMessage
 from splitbrain.cluster.rpc.streams import BatchStream, Stream, TsoStream
-from splitbrain.cluster.rpc.tls import Tls
-from splitbrain.env.grpc_channels import CHANNEL, FOREIGN_CHANNEL, wait_connected
+from splitbrain.env.grpc_channels import CHANNEL, FOREIGN_CHANNEL, Tls, wait_connected
 
 _EXTENDED_REQUESTS = {pd.GetClusterInfo, *get_args(PdStoreRequest)}
 """Requests with more fields than TiKV's protocol has; they use ``minitikv_service``."""

@@ -7,8 +7,8 @@ from typing import Final
 import grpc
 
 import splitbrain.systems.etcd.etcd_pb2 as pb
-from splitbrain.cluster.rpc.tls import Tls
 from splitbrain.contracts.spec import TestSpec
+from splitbrain.env.grpc_channels import Tls
 from splitbrain.errors import Definite, HostError, RequestError, Undetermined
 from splitbrain.systems.endpoints import Endpoint, endpoints_of, secret_of
 from splitbrain.systems.etcd.member import Access, Member

@@ -22,7 +22,7 @@ from splitbrain.systems.endpoints import addresses_in
 from splitbrain.systems.existing_system import refuse_faults
 
 if TYPE_CHECKING:
-    from splitbrain.cluster.rpc.tls import Tls
+    from splitbrain.env.grpc_channels import Tls
 
 _OP_TIMEOUT_S = 5.0
 _DISCOVERY_S = 5.0
@@ -105,7 +105,7 @@ class Tikv(System):
 
 
 def _tls(spec: TestSpec) -> Tls | None:
-    from splitbrain.cluster.rpc.tls import Tls
+    from splitbrain.env.grpc_channels import Tls
 
     files = {name: str(spec.options[name]) for name in _FILES if name in spec.options}
     return Tls(**files) if files else None
