@@ -1,15 +1,19 @@
-"""Options of gRPC's channels and servers, so that a link is used within a second of its return.
+"""gRPC channels for every system that uses gRPC: their options, connection attempts and TLS.
 
-With gRPC's defaults it took up to six seconds after a reset, because the pause between attempts
-grows (to 120 s after a long cut).  Here it never exceeds half a second, and a connection is closed
-after a second and a half without any reply.
+The options make a channel reconnect within a second after its link returns.  With gRPC's defaults that
+takes up to six seconds after a reset, because the pause between attempts grows (to 120 s after a long
+cut).  Here it never exceeds half a second, and a connection is closed after 1.5 s without a response.
 """
 
 from __future__ import annotations
 
 import asyncio
+import os
 from pathlib import Path
 from typing import Any
+
+# gRPC reads this when it is first imported.  By default it logs every lost connection.
+os.environ.setdefault("GRPC_VERBOSITY", "ERROR")
 
 import grpc
 import msgspec
@@ -39,14 +43,14 @@ CHANNEL: tuple[tuple[str, int], ...] = (
 FOREIGN_CHANNEL: tuple[tuple[str, int], ...] = tuple(
     {
         **dict(CHANNEL),
-        # Other servers close connections that ping more often than TiKV's clients do.
+        # Other servers close connections that ping more often than their own clients do.
         "grpc.keepalive_time_ms": 10_000,
         "grpc.keepalive_timeout_ms": 3_000,
         "grpc.http2.ping_timeout_ms": 3_000,
         "grpc.keepalive_permit_without_calls": 0,
     }.items()
 )
-"""Options of each channel to a cluster that is not a minitikv."""
+"""Options of each channel to a server that does not use ``SERVER``."""
 
 SERVER: tuple[tuple[str, int], ...] = (
     ("grpc.http2.min_ping_interval_without_data_ms", 100),
@@ -65,6 +69,9 @@ _FAILED = (grpc.ChannelConnectivity.TRANSIENT_FAILURE, grpc.ChannelConnectivity.
 
 async def wait_connected(channel: Any, problem: str, timeout_s: float) -> None:
     """Wait for a connection, but at most until one attempt has failed.
+
+    The status of a failed call does not show whether gRPC sent the request.  A request that waits here
+    has not been passed to gRPC, so it was certainly not sent.
 
     Raises:
         ConnectionError: there is none; ``problem`` is its text.  Nothing was sent.
@@ -87,7 +94,7 @@ class Tls(msgspec.Struct, frozen=True, kw_only=True):
     """Files in PEM format, like ``ca-path``, ``cert-path`` and ``key-path`` in TiKV's configuration.
 
     Attributes:
-        ca: certificates of the authority that signed those of PD and the stores.
+        ca: certificates of the authority that signed the servers' certificates.
         cert: the client's own certificate, which clusters with ``ca-path`` require.
         key: its private key.
     """

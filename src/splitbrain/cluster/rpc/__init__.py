@@ -2,7 +2,6 @@
 
     *.proto                TiKV's packages, message names and field numbers, for the subset in use;
                            ``*_pb2`` modules are generated from them when the package is built
-    channel_options        options of channels and servers
 
 Conversion between our structs and protobuf messages:
 
@@ -24,7 +23,6 @@ The client:
 
     grpc_caller            implements env.Caller
     streams                the client's side of BatchCommands and Tso
-    wait_connected, tls    connections, and their encryption
 
 No other package uses protobuf classes.
 """
