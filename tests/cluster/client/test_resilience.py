@@ -14,7 +14,7 @@ from splitbrain.cluster.messages.txn import Get, GetReply
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.env.random import Random
 from splitbrain.errors import RequestError
-from splitbrain.systems.minitikv.resilience import check_resilience
+from splitbrain.systems.minitikv.options import check_resilience
 
 from .scripted import Scripted, client
 

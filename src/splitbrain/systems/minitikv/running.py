@@ -39,9 +39,9 @@ from splitbrain.systems.minitikv.conflicts import conflict_gauges
 from splitbrain.systems.minitikv.garbage import GarbageCollector, garbage_times
 from splitbrain.systems.minitikv.load import BUCKET_MS, CountingCaller, Load
 from splitbrain.systems.minitikv.node_roles import labels_of
+from splitbrain.systems.minitikv.options import resilience_of, retry_of
 from splitbrain.systems.minitikv.records import Records
 from splitbrain.systems.minitikv.replicas import ReplicaCheck
-from splitbrain.systems.minitikv.resilience import resilience_of, retry_of
 from splitbrain.systems.minitikv.retention import ReaderSession, Retention
 from splitbrain.systems.minitikv.sessions import (
     KvSession,

@@ -23,7 +23,7 @@ from splitbrain.env import Pacer
 from splitbrain.env.random import Random
 from splitbrain.errors import RequestError
 from splitbrain.history.history import History
-from splitbrain.systems.minitikv import resilience
+from splitbrain.systems.minitikv import options as resilience
 from splitbrain.systems.minitikv.client_steps import CLIENT_ACTIONS
 from splitbrain.systems.minitikv.knobs import drawn_knobs, drawn_options, world_options
 from splitbrain.systems.minitikv.node_roles import (
