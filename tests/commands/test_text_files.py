@@ -15,7 +15,7 @@ from splitbrain.errors import RequestError
 from splitbrain.history.formats import read
 from splitbrain.runner.schedule import find_schedule
 from splitbrain.substrates.ssh.hosts import choose_hosts
-from splitbrain.systems.minitikv import Minitikv
+from splitbrain.systems.minitikv.system import Minitikv
 
 SAVED: dict[str, Callable[[str], bytes]] = {
     "UTF-8 with a mark": lambda text: codecs.BOM_UTF8 + text.encode(),

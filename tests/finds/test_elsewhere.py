@@ -25,8 +25,8 @@ from splitbrain.errors import SplitbrainError
 from splitbrain.runner import catalog as catalogs
 from splitbrain.runner.run import Finished, run_spec
 from splitbrain.runner.schedule import find_schedule
-from splitbrain.systems.minitikv import Minitikv
 from splitbrain.systems.minitikv.bugs import BUGS
+from splitbrain.systems.minitikv.system import Minitikv
 
 CATALOG = catalogs.builtin()
 SCHEDULES = Path(__file__).parent / "schedules"

@@ -32,7 +32,7 @@ from splitbrain.runner import catalog
 from splitbrain.runner.judge import judge_run
 from splitbrain.substrates.local import LocalSubstrate
 from splitbrain.substrates.sim import SimSubstrate
-from splitbrain.systems.minitikv import Minitikv
+from splitbrain.systems.minitikv.system import Minitikv
 from tests.runs import record_run, run_info
 
 CATALOG = catalog.builtin()

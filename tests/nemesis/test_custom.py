@@ -21,7 +21,7 @@ from splitbrain.results.runs import read_run
 from splitbrain.runner import catalog
 from splitbrain.runner.run import run_spec
 from splitbrain.runner.schedule import find_schedule
-from splitbrain.systems.minitikv import Minitikv
+from splitbrain.systems.minitikv.system import Minitikv
 
 from .conftest import Stand, effects
 

@@ -222,7 +222,7 @@ def test_one_way_shapes_need_a_substrate_that_has_them() -> None:
 
 
 def test_one_way_shapes_outside_of_the_fault_model_are_told_as_such() -> None:
-    from splitbrain.systems.minitikv import Minitikv
+    from splitbrain.systems.minitikv.system import Minitikv
 
     model = {k: v for k, v in Minitikv.fault_model.items() if k != Fault.ONE_WAY}
 

@@ -13,7 +13,7 @@ from splitbrain.contracts.topology import site_of
 from splitbrain.errors import RequestError, Unsupported
 from splitbrain.history.history import History
 from splitbrain.runner import catalog as catalogs
-from splitbrain.systems.minitikv import Minitikv
+from splitbrain.systems.minitikv.system import Minitikv
 from tests.runs import record_run
 
 CATALOG = catalogs.builtin()

@@ -1,8 +1,8 @@
 """The configuration of one store: a frozen record, to and from JSON.
 
 Protocol times are TiKV's divided by about three (heartbeat 1 s, election timeout T = 3 s, lease 2 s).
-``scale`` multiplies all of them; a third gives T = 1 s.  Settings that make rare states more likely
-without changing a guarantee are knobs; :data:`KNOBS` has their names as in ``--option``.
+``scale`` multiplies all of them; a third gives T = 1 s.  Fields marked with ``knob`` are options of the
+command line.  They make rare states more likely, and do not change any guarantee.
 
     >>> config = StoreConfig(node="n1", nodes=("n1", "n2", "n3"), scale=0.5)
     >>> config.election_timeout_s, round(config.lease_drift_bound, 3)
@@ -16,9 +16,10 @@ without changing a guarantee are knobs; :data:`KNOBS` has their names as in ``--
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any
+from typing import Annotated, Any, get_type_hints
 
 import msgspec
+from msgspec import Meta
 
 from splitbrain.cluster.raft.types import ASSERTIONS, RaftConfig
 from splitbrain.env.nesting import decode_record
@@ -27,46 +28,16 @@ from splitbrain.errors import RequestError, UnknownName
 LEASE_MARGIN = 1.1
 """A follower must refuse to vote for a tenth longer than the lease, whatever the clocks do."""
 
-KNOBS: Mapping[str, str] = {
-    "lease-reads": "serve reads from the leader's lease instead of a ReadIndex round",
-    "entries-per-append": "entries in one append message",
-    "inflight": "append messages with entries on their way to one follower",
-    "max-uncommitted": "entries that a leader may append before they are committed",
-    "snapshot-every": "applied entries between two snapshots",
-    "snapshot-tail": "entries kept in memory behind a snapshot, for followers a little behind",
-    "slow-apply-ms": "up to so long between commit and apply, drawn anew for each batch",
-    "slow-appliers": "stores that apply late, and by how many ms at most, such as n2=50",
-    "slow-disks": "stores whose syncs take so many ms longer, such as n3=20",
-    "slow-commit-ms": "delay of messages that only tell followers what is committed",
-    "pre-vote": "ask before an election whether it can be won",
-    "election-timeouts": "fixed timeouts in units of T, such as n1=1.0,n2=1.5, or *=1.2 for all",
-    "assertions-off": "Raft assertions that must not stop a node, joined by commas",
-    "max-pending": "requests that a store holds at once before it says that it is busy",
-    "max-entry-bytes": "largest write",
-    "safe-ts-s": "between two advances of the regions' safe timestamps, before scaling; 0: never",
-    "gc-poll-s": "seconds, before scaling, between two questions how far garbage may go; 0: never",
-    "gc-keys": "keys looked at for garbage in one tick of a store",
-    "split-keys": "stored keys of a region above which it asks PD for a split; 0: never",
-    "split-bytes": "bytes of a region's keys and values above which it asks for a split; 0: never",
-    "first-stores": "stores that hold the first region at the beginning, joined by commas",
-}
-"""By the command-line name of a store's option: its description."""
 
-_MINIMUMS: Mapping[str, float] = {
-    "entries_per_append": 1,
-    "inflight": 1,
-    "max_uncommitted": 1,
-    "max_pending": 1,
-    "snapshot_every": 1,
-    "snapshot_tail": 0,
-    "safe_ts_s": 0,
-    "split_keys": 0,
-    "split_bytes": 0,
-    "gc_poll_s": 0,
-    "gc_keys": 1,
-    "slow_apply_ms": 0,
-    "slow_commit_ms": 0,
-}
+def knob(description: str, minimum: int | None = None) -> Meta:
+    """Mark a field of a configuration as an option of the command line."""
+    return Meta(description=description, ge=minimum)
+
+
+def knobs_of(config_class: type[msgspec.Struct]) -> dict[str, Meta]:
+    """The description and the minimum of each field that is an option, by the field's name."""
+    hints = get_type_hints(config_class, include_extras=True).items()
+    return {name: hint.__metadata__[0] for name, hint in hints if hasattr(hint, "__metadata__")}
 
 
 def lease_drift_bound(election_s: float, tick_s: float, lease_s: float) -> float:
@@ -84,7 +55,6 @@ class StoreConfig(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
     """One store's configuration.
 
     Attributes:
-        node: the node's name.
         nodes: the names of all stores; a store's id is its position here, from 1.
         scale: multiplies heartbeat_s, election_s and lease_s.
         heartbeat_s: interval of Raft heartbeats, before scaling.
@@ -95,14 +65,8 @@ class StoreConfig(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
         pd: the names of the members of the placement driver; empty: there is none.
         store_heartbeat_s: interval of a store's heartbeats to PD, before scaling.
         region_heartbeat_s: interval of a region's heartbeats when nothing changes, before scaling.
-        safe_ts_s: interval at which safe timestamps for stale reads advance, before scaling.  (TiKV: 20
-            s)
-        gc_poll_s: interval of requests to PD for the safe point, before scaling; 0: never.
         labels: by store, its labels such as (("zone", "dc1"),), which are reported to PD.
-        first_stores: the stores with the first region at the beginning; empty: all.
         bugs: the names of seeded bugs.
-        election_timeouts: by node (or ``*``), a fixed timeout in units of T, at least 1.
-        others: see :data:`KNOBS`.
     """
 
     node: str
@@ -113,32 +77,93 @@ class StoreConfig(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
     lease_s: float = 2.0
     ticks_per_election: int = 30
     mode: str = "raw"
-    first_stores: tuple[str, ...] = ()
+    first_stores: Annotated[
+        tuple[str, ...],
+        knob("Stores that hold the first region at the start, separated by commas."),
+    ] = ()
     labels: Mapping[str, tuple[tuple[str, str], ...]] = {}
     pd: tuple[str, ...] = ()
     store_heartbeat_s: float = 1.0
     region_heartbeat_s: float = 6.0
-    safe_ts_s: float = 0.5
-    gc_poll_s: float = 3.0
-    gc_keys: int = 256
-    split_keys: int = 0
-    split_bytes: int = 0
+    safe_ts_s: Annotated[
+        float,
+        knob(
+            "Seconds, before scaling, between advances of the safe timestamp for stale reads "
+            "(0: never).",
+            minimum=0,
+        ),
+    ] = 0.5  # TiKV: 20 s
+    gc_poll_s: Annotated[
+        float,
+        knob(
+            "Seconds, before scaling, between a store's requests for the garbage collection "
+            "safe point (0: never).",
+            minimum=0,
+        ),
+    ] = 3.0
+    gc_keys: Annotated[
+        int, knob("Keys that a store examines for garbage in one tick.", minimum=1)
+    ] = 256
+    split_keys: Annotated[
+        int, knob("Split a region that has more keys than this (0: never).", minimum=0)
+    ] = 0
+    split_bytes: Annotated[
+        int, knob("Split a region that has more bytes than this (0: never).", minimum=0)
+    ] = 0
     bugs: tuple[str, ...] = ()
-    lease_reads: bool = False
-    pre_vote: bool = True
-    entries_per_append: int = 64
-    inflight: int = 256
-    max_uncommitted: int = 4096
-    snapshot_every: int = 10_000
-    snapshot_tail: int = 1_000
-    slow_apply_ms: float = 0.0
-    slow_commit_ms: float = 0.0
-    slow_appliers: Mapping[str, float] = {}
-    slow_disks: Mapping[str, float] = {}
-    election_timeouts: Mapping[str, float] = {}
-    assertions_off: tuple[str, ...] = ()
-    max_pending: int = 10_000
-    max_entry_bytes: int = 8 << 20
+    lease_reads: Annotated[
+        bool, knob("Serve reads from the leader's lease, without a ReadIndex round.")
+    ] = False
+    pre_vote: Annotated[bool, knob("Hold a pre-vote before each Raft election.")] = True
+    entries_per_append: Annotated[
+        int, knob("Maximum number of Raft entries in one append message.", minimum=1)
+    ] = 64
+    inflight: Annotated[
+        int, knob("Maximum number of append messages in flight to one follower.", minimum=1)
+    ] = 256
+    max_uncommitted: Annotated[
+        int, knob("Maximum number of uncommitted entries in a leader's log.", minimum=1)
+    ] = 4096
+    snapshot_every: Annotated[
+        int, knob("Number of applied entries between snapshots of a region.", minimum=1)
+    ] = 10_000
+    snapshot_tail: Annotated[
+        int, knob("Entries kept in memory after a snapshot, for followers that lag.", minimum=0)
+    ] = 1_000
+    slow_apply_ms: Annotated[
+        float,
+        knob("Longest random delay between committing and applying entries, in ms.", minimum=0),
+    ] = 0.0
+    slow_commit_ms: Annotated[
+        float, knob("Delay of messages that only announce the commit index, in ms.", minimum=0)
+    ] = 0.0
+    slow_appliers: Annotated[
+        Mapping[str, float],
+        knob("Stores that apply entries late, with the longest delay in ms: n2=50."),
+    ] = {}
+    slow_disks: Annotated[
+        Mapping[str, float],
+        knob("Stores whose disk syncs take longer, with the delay in ms: n3=20."),
+    ] = {}
+    election_timeouts: Annotated[
+        Mapping[str, float],
+        knob(
+            "Fixed election timeouts, as multiples of the shortest random one: n1=1.0,n2=1.5, "
+            "or *=1.2 for all stores."
+        ),
+    ] = {}
+    assertions_off: Annotated[
+        tuple[str, ...], knob("Raft assertions that do not stop a node, separated by commas.")
+    ] = ()
+    max_pending: Annotated[
+        int,
+        knob(
+            "Number of pending requests above which a store reports that it is busy.", minimum=1
+        ),
+    ] = 10_000
+    max_entry_bytes: Annotated[
+        int, knob("Size of the largest write that a store accepts, in bytes.")
+    ] = 8 << 20
 
     def __post_init__(self) -> None:
         """Refuse values that cannot work."""
@@ -203,7 +228,6 @@ class StoreConfig(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
 
     @property
     def store_id(self) -> int:
-        """The store's id."""
         return self.nodes.index(self.node) + 1
 
     def raft(self) -> RaftConfig:
@@ -238,8 +262,7 @@ class StoreConfig(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
             if name in KNOBS:
                 field = name.replace("-", "_")
                 changes[field] = _parse_option(name, value, getattr(self, field))
-        raw = msgspec.to_builtins(self) | changes
-        return msgspec.convert(raw, StoreConfig)
+        return StoreConfig(**msgspec.structs.asdict(self) | changes)
 
     def to_json(self) -> bytes:
         return msgspec.json.encode(self)
@@ -250,6 +273,13 @@ class StoreConfig(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
             return decode_record(data, cls)
         except (msgspec.DecodeError, msgspec.ValidationError) as error:
             raise RequestError(f"store configuration: {error}; see StoreConfig") from error
+
+
+_FIELDS = knobs_of(StoreConfig)
+_MINIMUMS = {field: meta.ge for field, meta in _FIELDS.items() if meta.ge is not None}
+
+KNOBS = {field.replace("_", "-"): meta.description for field, meta in _FIELDS.items()}
+"""Descriptions of a store's options, by their names on the command line."""
 
 
 def numbers_by_node(name: str, value: object) -> dict[str, float]:
@@ -271,7 +301,7 @@ def numbers_by_node(name: str, value: object) -> dict[str, float]:
 def _parse_option(name: str, value: str | int | float | bool, default: Any) -> Any:
     try:
         if isinstance(default, tuple):
-            return [part for part in str(value).split(",") if part]
+            return tuple(part for part in str(value).split(",") if part)
         if isinstance(default, Mapping):
             return numbers_by_node(name, value)
         if isinstance(default, bool):

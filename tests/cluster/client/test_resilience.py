@@ -14,7 +14,7 @@ from splitbrain.cluster.messages.txn import Get, GetReply
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.env.random import Random
 from splitbrain.errors import RequestError
-from splitbrain.systems.minitikv.options import check_resilience
+from splitbrain.systems.minitikv.options import check_client_options
 
 from .scripted import Scripted, client
 
@@ -242,7 +242,9 @@ FOLLOWER = {"read-from": "follower"}
 )  # fmt: skip
 def test_options_that_contradict_each_other_are_refused(options, message):
     with pytest.raises(RequestError) as refused:
-        check_resilience(TestSpec(workload="append", vocabulary="txn", options=options), 2.0)
+        check_client_options(
+            TestSpec(workload="append", vocabulary="txn", options=options), 2.0
+        )
     assert message in str(refused.value)
 
 
@@ -250,6 +252,6 @@ def test_options_that_go_together_are_taken():
     options = {"retry": "none", "retry-tries": 1, "call-timeout": 0.8, "breaker": "share"}
     options |= {"breaker-share": 0.3, "health-s": 1, "balancer": "weighted", **FOLLOWER}
     options["balancer-weights"] = "n1=5,n2=0.5"
-    check_resilience(TestSpec(workload="append", vocabulary="txn", options=options), 2.0)
+    check_client_options(TestSpec(workload="append", vocabulary="txn", options=options), 2.0)
     with pytest.raises(RequestError, match="works on raw keys; breaker is for transactions"):
-        check_resilience(TestSpec(workload="register", options={"breaker": "share"}), 2.0)
+        check_client_options(TestSpec(workload="register", options={"breaker": "share"}), 2.0)

@@ -9,7 +9,7 @@ import pytest
 
 from splitbrain.contracts.fault import Shape
 from splitbrain.env.random import Random
-from splitbrain.systems.minitikv import Minitikv
+from splitbrain.systems.minitikv.system import Minitikv
 
 pytestmark = pytest.mark.processes
 

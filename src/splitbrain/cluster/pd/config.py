@@ -14,36 +14,29 @@ store.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Annotated, Any, get_type_hints
+from typing import Annotated, Any
 
 import msgspec
-from msgspec import Meta
 
+from splitbrain.cluster.config import knob, knobs_of
 from splitbrain.cluster.raft.types import RaftConfig
 from splitbrain.errors import RequestError
 
 NS = 1_000_000_000
 
 
-def _option(description: str, minimum: int | None = None) -> Meta:
-    """The description of a command-line option, and its minimum."""
-    return Meta(description=description, ge=minimum)
-
-
 class PdConfig(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """One member's configuration; times are before scaling.
 
-    Fields with a description are command-line options, see :data:`PD_KNOBS`.
+    Fields marked with ``knob`` are options of the command line.
 
     Attributes:
-        node: the member's name.
         nodes: names of all members, 1 or 3 of them; a member's id is its position, from 1.
         cluster_id: part of every reply; a request with another id is refused.
         scale: multiplies all times.
         heartbeat_s: interval between heartbeats of PD's own Raft group.
         election_s: lower bound of its randomised election timeout.
         ticks_per_election: ticks in one election timeout.
-        bugs: seeded bugs, by name.
         max_pending: maximum number of waiting requests; PD refuses more as busy.
         leader_operators: maximum number of concurrent leader transfers.  (TiKV: 4)
         replica_operators: maximum number of concurrent repairs.  (TiKV: 64)
@@ -77,52 +70,82 @@ class PdConfig(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     slow_step_s: float = 60.0
     resend_s: float = 3.0
 
-    replicas: Annotated[int, _option("peers that each region should have", minimum=1)] = 3
+    replicas: Annotated[
+        int,
+        knob(
+            "Number of replicas of each region (by default 5, or 3 with --topology, reduced "
+            "to an odd number that the stores can hold).",
+            minimum=1,
+        ),
+    ] = 3
     location_labels: Annotated[
         tuple[str, ...],
-        _option("labels from the widest to the narrowest place, joined by commas"),
+        knob("Labels over which replicas are spread, widest first, separated by commas."),
     ] = ()
     joint_changes: Annotated[
-        bool, _option("replace a peer in one joint change; no: an addition, then a removal")
+        bool, knob("Replace a peer in one joint change, instead of adding and then removing.")
     ] = True
     balance_leaders: Annotated[
-        bool, _option("move leaderships towards stores that have fewer")
+        bool, knob("Transfer leadership to stores that lead fewer regions.")
     ] = True
-    balance_regions: Annotated[bool, _option("move peers towards stores that hold less")] = True
+    balance_regions: Annotated[bool, knob("Move peers to stores that hold less data.")] = True
     leader_tolerance: Annotated[
-        int, _option("leaderships by which stores may differ to either side of the middle")
+        int,
+        knob(
+            "Number of leaders by which a store may differ from the mean before leaders are "
+            "balanced."
+        ),
     ] = 1
-    # TiKV: 5 and more
-    region_tolerance: Annotated[float, _option("likewise peers, in average regions")] = 1.0
+    region_tolerance: Annotated[
+        float,
+        knob(
+            "Amount of data, in average regions, by which a store may differ from the mean "
+            "before peers are moved."
+        ),
+    ] = 1.0  # TiKV: 5 and more
     tso_window_s: Annotated[
-        float, _option("how far the stored bound of timestamps is ahead, before scaling")
+        float,
+        knob("Seconds, before scaling, by which the stored limit of timestamps is ahead."),
     ] = 3.0  # as TiKV
-    id_block: Annotated[int, _option("ids that PD reserves at once", minimum=1)] = 1000
+    id_block: Annotated[
+        int, knob("Number of ids that the placement driver reserves at once.", minimum=1)
+    ] = 1000
     store_down_s: Annotated[
-        float, _option("a store silent for so long is replaced, before scaling")
+        float, knob("Seconds, before scaling, after which an unresponsive store is replaced.")
     ] = 60.0  # TiKV: 1800 s
     regions: Annotated[
-        int, _option("while there are fewer regions, the one with the most keys is cut in two")
+        int, knob("Split the region with the most keys until there are this many regions.")
     ] = 1
     merge_keys: Annotated[
         int,
-        _option("neighbours of no more keys together are merged, down to ``regions``; 0: none"),
+        knob(
+            "Merge adjacent regions that have at most this many keys together, as long as "
+            "there are more than `regions` (0: never)."
+        ),
     ] = 0
     merge_bytes: Annotated[
-        int, _option("nor are regions of more bytes together; 0: no matter how many")
+        int,
+        knob("Do not merge regions whose combined size exceeds this many bytes (0: no limit)."),
     ] = 0  # TiKV: 54 MB
     merge_pause_s: Annotated[
-        float, _option("not so soon after a split or PD's start, before scaling")
+        float,
+        knob(
+            "Seconds, before scaling, without merges after a split or a start of the "
+            "placement driver."
+        ),
     ] = 20.0  # TiKV: 1 h
     region_heartbeat_s: Annotated[
-        float, _option("between heartbeats of a region when nothing changes, before scaling")
+        float, knob("Seconds, before scaling, between heartbeats of an unchanged region.")
     ] = 6.0  # TiKV: 60 s
     pd_snapshot_every: Annotated[
-        int, _option("applied entries between two snapshots of PD's own state")
+        int, knob("Number of applied entries between snapshots of the placement driver.")
     ] = 1000
     pd_snapshot_tail: Annotated[
         int,
-        _option("entries kept before such a snapshot, for members that are a little behind", 0),
+        knob(
+            "Entries that the placement driver keeps after a snapshot, for members that lag.",
+            minimum=0,
+        ),
     ] = 100
 
     def __post_init__(self) -> None:
@@ -192,9 +215,7 @@ class PdConfig(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
             raise RequestError(f"options of the placement driver: {error}") from error
 
 
-PD_KNOBS: Mapping[str, str] = {
-    name.replace("_", "-"): hint.__metadata__[0].description
-    for name, hint in get_type_hints(PdConfig, include_extras=True).items()
-    if hasattr(hint, "__metadata__")
+PD_KNOBS = {
+    field.replace("_", "-"): meta.description for field, meta in knobs_of(PdConfig).items()
 }
 """Descriptions of PD's options, by their command-line names."""

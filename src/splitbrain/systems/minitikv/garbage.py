@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import dataclass
 from typing import Any
 
 from splitbrain.checkers.transactions.evidence import Part, WriteRecord
@@ -22,6 +23,7 @@ from splitbrain.cluster.messages.pd_gc import GetGcSafePoint
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.env.tasks import start_task
 from splitbrain.errors import Definite, RequestError
+from splitbrain.systems.minitikv.options import SessionOptions
 
 LIMIT_S = 30.0
 _LIFE_TIMEOUTS = 3
@@ -30,6 +32,7 @@ _LIMIT_SHARE = 2 / 3
 ListAll = Callable[[], Awaitable[list[Part]]]
 
 
+@dataclass
 class GarbageTimes:
     """When garbage is collected in a run, and how long its transactions may last.
 
@@ -40,13 +43,10 @@ class GarbageTimes:
         hold_s: how long a read at an older version protects that version; 0: it does not.
     """
 
-    def __init__(
-        self, life_s: float, fault_life_s: float, limit_s: float, hold_s: int = 0
-    ) -> None:
-        self.life_s = life_s
-        self.fault_life_s = fault_life_s
-        self.limit_s = limit_s
-        self.hold_s = hold_s
+    life_s: float
+    fault_life_s: float
+    limit_s: float
+    hold_s: int = 0
 
     @property
     def any(self) -> bool:
@@ -60,12 +60,8 @@ def garbage_times(spec: TestSpec, op_timeout_s: float) -> GarbageTimes:
     Raises:
         RequestError: transactions may last longer than the versions that they read.
     """
-    try:
-        life_s = float(spec.options.get("gc-life-s", 0))
-        limit = spec.options.get("txn-limit-s")
-        limit_s = None if limit is None else float(limit)
-    except ValueError as error:
-        raise RequestError(f"gc-life-s and txn-limit-s are seconds: {error}") from error
+    options = SessionOptions.of(spec)
+    life_s, limit_s = options.gc_life_s or 0.0, options.txn_limit_s
     if life_s < 0 or (limit_s is not None and limit_s <= 0):
         raise RequestError("gc-life-s must be 0 (never) or more, txn-limit-s more than 0")
     has_fault = "gc" in spec.nemesis or any(
@@ -77,7 +73,7 @@ def garbage_times(spec: TestSpec, op_timeout_s: float) -> GarbageTimes:
         limit_s = min([LIMIT_S, *(_LIMIT_SHARE * life for life in lives)])
     for life in lives:
         check_life(life, limit_s)
-    return GarbageTimes(life_s, fault_life_s, limit_s, int(spec.options.get("gc-hold-s", 0)))
+    return GarbageTimes(life_s, fault_life_s, limit_s, options.gc_hold_s)
 
 
 class GarbageCollector:

@@ -18,9 +18,13 @@ is given: then they have the same as transactions.
 
 from __future__ import annotations
 
+from typing import Literal
+
+from splitbrain.contracts.option import Options, option
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.topology import site_of
 from splitbrain.errors import RequestError, Unsupported
+from splitbrain.systems.minitikv.options import PdOptions
 
 ZONE = "zone"
 """The label by which PD spreads the replicas of a region over sites."""
@@ -28,33 +32,33 @@ ZONE = "zone"
 MEMBERS = ("pd1", "pd2", "pd3")
 """Names of the nodes that have only a member."""
 
-ROLE_OPTIONS = {
-    "pd": "where the placement driver's members live: beside the first stores, or apart on "
-    "nodes of their own (pd1, pd2, pd3); workloads on raw keys have one only if this is given",
-    "spares": "stores, the last of --nodes, that start only for add-store and replace-store",
-}
-"""Options of the command line, with their help."""
 
-_PD_PLACEMENTS = ("beside", "apart")
+class RoleOptions(Options, owner="minitikv"):
+    pd: Literal["beside", "apart"] | None = option(
+        None,
+        "Where the placement driver runs: beside the first stores, or apart on the nodes pd1, pd2 "
+        "and pd3. Workloads on raw keys have a placement driver only if this option is given.",
+    )
+    spares: int = option(
+        0, "Number of stores, the last of --nodes, that start only when a fault adds them."
+    )
+
+
+def has_pd(spec: TestSpec) -> bool:
+    """Whether there is a placement driver.  Transactions always need one."""
+    return spec.vocabulary == "txn" or RoleOptions.of(spec).pd is not None
 
 
 def has_pd_nodes(spec: TestSpec) -> bool:
-    """Whether the members have nodes of their own.
-
-    Raises:
-        RequestError: the option ``pd`` has an unknown value.
-    """
-    placement = spec.options.get("pd", "beside")
-    if placement not in _PD_PLACEMENTS:
-        raise RequestError(f"option pd={placement!r} is neither beside nor apart")
-    return placement == "apart"
+    """Whether the members of the placement driver have nodes of their own."""
+    return RoleOptions.of(spec).pd == "apart"
 
 
 def check_roles(spec: TestSpec) -> None:
     """Refuse impossible values of ``pd`` and ``spares``.
 
     Raises:
-        RequestError: the option ``pd`` is malformed, or leaves no node for a store.
+        RequestError: the option ``pd`` leaves no node for a store.
         Unsupported: spare stores without a placement driver that could use them.
     """
     if has_pd_nodes(spec) and len(spec.nodes) <= len(MEMBERS):
@@ -62,7 +66,7 @@ def check_roles(spec: TestSpec) -> None:
             f"option pd=apart takes the last {len(MEMBERS)} of {len(spec.nodes)} nodes; name more"
         )
     spares = spares_of(spec)
-    if spares and not spec.driven:
+    if spares and not has_pd(spec):
         raise Unsupported(
             f"option spares={len(spares)}: minitikv under the workload {spec.workload!r} has no "
             "placement driver by default; give it one by --option pd=beside"
@@ -85,13 +89,23 @@ def spares_of(spec: TestSpec) -> tuple[str, ...]:
     Raises:
         RequestError: the option ``spares`` is out of range.
     """
-    stores, count = stores_of(spec), spec.options.get("spares", 0)
-    if isinstance(count, bool) or not isinstance(count, int) or not 0 <= count < len(stores):
+    stores, count = stores_of(spec), RoleOptions.of(spec).spares
+    if not 0 <= count < len(stores):
         raise RequestError(
             f"option spares={count!r} must be a number below {len(stores)}, the number of "
             "stores"
         )
     return stores[len(stores) - count :]
+
+
+def replicas_of(spec: TestSpec, stores: int) -> int:
+    """How many replicas each region has if the cluster starts with that many stores.
+
+    By default there is one in each of three sites, or else five, but always an odd number that is not
+    larger than ``stores``.
+    """
+    default = min(3 if spec.topology else 5, stores - 1 + stores % 2)
+    return int(PdOptions.of(spec, replicas=default).replicas)
 
 
 def members_of(spec: TestSpec) -> tuple[str, ...]:

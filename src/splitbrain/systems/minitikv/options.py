@@ -1,100 +1,219 @@
-"""Options for the resilience of clients: retries, timeouts, circuit breakers, load balancing."""
+"""The options of minitikv's stores, placement driver and clients.
+
+The configurations in ``cluster`` declare the options of stores and of the placement driver, because a
+node must run without the tester.  ``node_roles`` has those that decide what each node runs.
+"""
 
 from __future__ import annotations
 
-from typing import Any, get_args
+import math
+from typing import Any, Literal, get_type_hints
 
 import msgspec
 
 from splitbrain.cluster.client.backoff import RETRIES, Policy
 from splitbrain.cluster.client.balancer import BalancingStrategy
 from splitbrain.cluster.client.breaker import Trip
-from splitbrain.cluster.config import numbers_by_node
-from splitbrain.contracts.option import MOST, Option
+from splitbrain.cluster.client.options import SAFE_WINDOW_MS
+from splitbrain.cluster.config import StoreConfig, knobs_of, numbers_by_node
+from splitbrain.cluster.pd.config import PdConfig
+from splitbrain.contracts.option import MOST, Options, option
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import RequestError
 
-_BREAKERS = ("in-a-row", "share", "none")
 
-OPTIONS = {
-    "retry": Option(
-        words="how clients retry; by default each kind of error has its own delays",
+def _options_class(config_class: type[msgspec.Struct], owner: str, **defaults: Any) -> Any:
+    """An ``Options`` class for the knobs of a configuration.  Lists and mappings are text in it."""
+    types = get_type_hints(config_class)
+    defaults = {f.name: f.default for f in msgspec.structs.fields(config_class)} | defaults
+    annotations, declarations = {}, {}
+    for name, knob in knobs_of(config_class).items():
+        is_scalar = types[name] in (bool, int, float)
+        annotations[name] = types[name] if is_scalar else str
+        declarations[name] = option(
+            defaults[name] if is_scalar else None,
+            str(knob.description),
+            between=(knob.ge or 0, math.inf) if types[name] in (int, float) else None,
+        )
+    namespace = {"__annotations__": annotations, **declarations}
+    return type(f"{config_class.__name__}Options", (Options,), namespace, owner=owner)
+
+
+StoreOptions = _options_class(StoreConfig, "minitikv stores")
+PdOptions = _options_class(PdConfig, "minitikv placement driver", replicas=None)
+
+
+class TxnClientOptions(Options, owner="minitikv and tikv clients"):
+    lock_ttl_ms: float | None = option(
+        None,
+        "Milliseconds after which the locks of an unresponsive client expire (by default half of "
+        "op-timeout on minitikv, and 3000 on tikv).",
+        between=(1, math.inf),
+    )
+    txn_limit_s: float | None = option(
+        None,
+        "Maximum duration of a transaction in seconds, which must be below gc-life-s (by default "
+        "30, or two thirds of gc-life-s if that is less).",
+        between=(0, math.inf),
+    )
+
+
+class SessionOptions(TxnClientOptions, owner="minitikv clients"):
+    route: Literal["bound", "always", "leader-cache"] = option(
+        "bound",
+        "When a client of raw keys tries its own store first: again after each election timeout "
+        "(bound), for every operation (always), or only after an error (leader-cache).",
+    )
+    requests: Literal["single", "varied"] = option(
+        "single",
+        "Whether clients request single keys only, or also batches and ranges (varied).",
+    )
+    share_client: bool = option(
+        False, "The sessions of a node share one client, like the threads of a program."
+    )
+    conflict_retries: int = option(
+        0, "Number of times that a transaction is retried after a conflict.", between=(0, 1000)
+    )
+    safe_window_ms: int = option(
+        SAFE_WINDOW_MS,
+        "Milliseconds by which the timestamp of an async or one-phase commit may be ahead of the "
+        "oracle. Beyond that, the commit takes two phases.",
+        between=(0, 3_600_000),
+    )
+    gc_life_s: float | None = option(
+        None,
+        "Seconds after which old versions are garbage-collected (0: never).",
+        between=(0, math.inf),
+    )
+    gc_hold_s: int = option(
+        0, "Seconds for which a read of old versions protects them from garbage collection."
+    )
+
+
+class ResilienceOptions(Options, owner="minitikv clients"):
+    retry: str | None = option(
+        None,
+        "Retry policy of clients. By default each kind of error has its own delays.",
         one_of=tuple(RETRIES),
-    ),
-    "retry-tries": Option(
-        words="retry: attempts for one operation; 0: until its timeout",
+    )
+    retry_tries: int | None = option(
+        None,
+        "Maximum number of attempts per operation (0: until its timeout).",
         between=(0, 1000),
-        whole=True,
-    ),
-    "retry-base-s": Option(words="retry: the first delay", between=(0.0, 60.0)),
-    "retry-cap-s": Option(words="retry: the longest delay", between=(0.0, 600.0)),
-    "call-timeout": Option(
-        words="seconds that a client waits for one answer (a quarter of op-timeout)",
+    )
+    retry_base_s: float | None = option(
+        None, "Seconds before the first retry.", between=(0.0, 60.0)
+    )
+    retry_cap_s: float | None = option(
+        None, "Longest delay between retries, in seconds.", between=(0.0, 600.0)
+    )
+    call_timeout: float | None = option(
+        None,
+        "Seconds that a client waits for one response (by default a quarter of op-timeout).",
         between=(0.001, MOST),
-    ),
-    "breaker": Option(
-        words="transactions: what opens a store's circuit breaker: 5 failures in a row, or a share of "
-        "the latest 10 answers",
-        default="in-a-row",
-        one_of=_BREAKERS,
-    ),
-    "breaker-share": Option(
-        words="breaker=share: so many of the latest 10", default=0.5, between=(0.1, 1.0)
-    ),
-    "breaker-open-s": Option(
-        words="how long a breaker stays open before one request tries the store",
-        default=0.3,
+    )
+    breaker: Literal["in-a-row", "share", "none"] = option(
+        "in-a-row",
+        "What opens a transaction client's circuit breaker for a store: 5 failures in a row, or a "
+        "share of failures among the last 10 responses.",
+    )
+    breaker_share: float = option(
+        0.5,
+        "With breaker=share, the share of failures that opens a circuit breaker.",
+        between=(0.1, 1.0),
+    )
+    breaker_open_s: float = option(
+        0.3,
+        "Seconds that a circuit breaker stays open before one request tries the store again.",
         between=(0.0, 3600.0),
-    ),
-    "health-s": Option(
-        words="seconds between health checks of a store whose breaker is open; 0: none",
-        default=0.0,
+    )
+    health_s: float = option(
+        0.0,
+        "Seconds between health checks of a store whose circuit breaker is open (0: no checks).",
         between=(0.0, 3600.0),
-    ),
-    "balancer": Option(
-        words="transactions, read-from: which of several replicas is asked first",
-        default="turns",
-        one_of=get_args(BalancingStrategy),
-    ),
-    "balancer-weights": "balancer=weighted: the stores' weights, such as n1=5,n2=1",
-}
+    )
+    balancer: BalancingStrategy = option(
+        "turns", "How a transaction chooses among the replicas that read-from allows."
+    )
+    balancer_weights: str = option(
+        "", "With balancer=weighted, the weights of the stores, such as n1=5,n2=1."
+    )
+
+    @property
+    def retry_policy(self) -> Policy:
+        """The policy that ``retry`` names, with the fields that the other options change."""
+        changes = {
+            "tries_max": self.retry_tries,
+            "base_s": self.retry_base_s,
+            "cap_s": self.retry_cap_s,
+        }
+        return msgspec.structs.replace(
+            RETRIES.get(self.retry or "", Policy()),
+            **{field: value for field, value in changes.items() if value is not None},
+        )
+
+    @property
+    def weights(self) -> dict[str, float]:
+        return numbers_by_node("balancer-weights", self.balancer_weights)
+
+    def client_fields(self) -> dict[str, Any]:
+        """The fields of ``ClientOptions`` that these options set."""
+        trip = Trip(
+            in_a_row=5 if self.breaker == "in-a-row" else 0,
+            share=self.breaker_share if self.breaker == "share" else 0.0,
+            cooldown_s=self.breaker_open_s,
+        )
+        return {
+            "backoff": self.retry_policy,
+            "rpc_timeout_s": self.call_timeout,
+            "breaker": trip,
+            "health_s": self.health_s,
+            "balancer": self.balancer,
+            "weights": self.weights,
+        }
 
 
+_GC_OPTIONS = ("gc-life-s", "gc-hold-s")
 _TRANSACTION_OPTIONS = (
     "breaker", "breaker-share", "breaker-open-s", "health-s", "balancer", "balancer-weights",
 )  # fmt: skip
 
 
-def check_resilience(spec: TestSpec, op_timeout_s: float) -> None:
-    """Refuse (RequestError) options that contradict each other, or have no effect."""
+def check_client_options(spec: TestSpec, op_timeout_s: float) -> None:
+    """Reject (RequestError) options that contradict each other, or have no effect."""
     for name, value in spec.options.items():
-        if conflict := _option_conflict(name, spec, op_timeout_s):
+        if name in _GC_OPTIONS and spec.vocabulary != "txn":
+            raise RequestError(
+                f"option {name}: {spec.workload} works on raw keys, which have no older versions"
+            )
+        if conflict := _conflict(name, spec, op_timeout_s):
             raise RequestError(f"option {name}={value}: {conflict}")
 
 
-def _option_conflict(name: str, spec: TestSpec, op_timeout_s: float) -> str:
-    """Why this option conflicts with another one or the workload; empty if it does not."""
-    options = spec.options
+def _conflict(name: str, spec: TestSpec, op_timeout_s: float) -> str:
+    """Why a given option conflicts with another one or the workload; empty if it does not."""
+    options = ResilienceOptions.of(spec)
     if name in _TRANSACTION_OPTIONS and spec.vocabulary != "txn":
         return f"{spec.workload} works on raw keys; {name.split('-')[0]} is for transactions"
-    if name == "call-timeout" and float(options[name]) > op_timeout_s:
+    if name == "call-timeout" and (options.call_timeout or 0) > op_timeout_s:
         return f"an operation ends after {op_timeout_s:g} s (op-timeout)"
     if name.startswith("retry-"):
-        return _retry_conflict(name, retry_of(spec), str(options.get("retry", "")))
-    breaker = options.get("breaker", "in-a-row")
-    if name == "breaker-share" and breaker != "share":
-        return f"that is for breaker=share, and it is {breaker}"
-    if name in ("breaker-open-s", "health-s") and breaker == "none" and float(options[name]):
+        return _retry_conflict(name, options)
+    if name == "breaker-share" and options.breaker != "share":
+        return f"that is for breaker=share, and it is {options.breaker}"
+    breaker_times = {"breaker-open-s": options.breaker_open_s, "health-s": options.health_s}
+    if options.breaker == "none" and breaker_times.get(name):
         return "with breaker=none no store is ever avoided"
-    if name == "balancer" and options.get("read-from", "leader") == "leader":
+    if name == "balancer" and spec.options.get("read-from", "leader") == "leader":
         return "only the leader is read from; choose others by read-from, such as follower"
     if name == "balancer-weights":
-        return _weights_conflict(spec)
+        return _weights_conflict(options, spec.nodes)
     return ""
 
 
-def _retry_conflict(name: str, policy: Policy, retry: str) -> str:
-    if retry == "none" and not (name == "retry-tries" and policy.tries_max == 1):
+def _retry_conflict(name: str, options: ResilienceOptions) -> str:
+    policy = options.retry_policy
+    if options.retry == "none" and not (name == "retry-tries" and policy.tries_max == 1):
         return "with retry=none nothing is retried"
     first_s, longest_s = policy.base_s, policy.cap_s
     if first_s is not None and longest_s is not None and first_s > longest_s:
@@ -102,48 +221,11 @@ def _retry_conflict(name: str, policy: Policy, retry: str) -> str:
     return ""
 
 
-def _weights_conflict(spec: TestSpec) -> str:
-    if spec.options.get("balancer") != "weighted":
+def _weights_conflict(options: ResilienceOptions, nodes: tuple[str, ...]) -> str:
+    if options.balancer != "weighted":
         return "weights are for balancer=weighted"
-    weights = numbers_by_node("balancer-weights", spec.options["balancer-weights"])
-    if unknown_nodes := [node for node in weights if node not in spec.nodes]:
-        return f"no node {unknown_nodes[0]}; known: {', '.join(spec.nodes)}"
-    if not all(0 < weight <= MOST for weight in weights.values()):
+    if unknown_nodes := [node for node in options.weights if node not in nodes]:
+        return f"no node {unknown_nodes[0]}; known: {', '.join(nodes)}"
+    if not all(0 < weight <= MOST for weight in options.weights.values()):
         return "a weight is a number above 0"
     return ""
-
-
-def retry_of(spec: TestSpec) -> Policy:
-    """The retry policy that the test names, with the fields that its options change."""
-    options = spec.options
-    policy = RETRIES.get(str(options.get("retry", "")), Policy())
-    changes: dict[str, Any] = {
-        field: options[name]
-        for name, field in (
-            ("retry-tries", "tries_max"),
-            ("retry-base-s", "base_s"),
-            ("retry-cap-s", "cap_s"),
-        )
-        if name in options
-    }
-    return msgspec.structs.replace(policy, **changes)
-
-
-def resilience_of(spec: TestSpec) -> dict[str, Any]:
-    """The fields of ``ClientOptions`` that the options set."""
-    options = spec.options
-    breaker = options.get("breaker", "in-a-row")
-    trip = Trip(
-        in_a_row=5 if breaker == "in-a-row" else 0,
-        share=float(options.get("breaker-share", 0.5)) if breaker == "share" else 0.0,
-        cooldown_s=float(options.get("breaker-open-s", 0.3)),
-    )
-    timeout_s = options.get("call-timeout")
-    return {
-        "backoff": retry_of(spec),
-        "rpc_timeout_s": None if timeout_s is None else float(timeout_s),
-        "breaker": trip,
-        "health_s": float(options.get("health-s", 0.0)),
-        "balancer": options.get("balancer", "turns"),
-        "weights": numbers_by_node("balancer-weights", options.get("balancer-weights", "")),
-    }

@@ -18,7 +18,7 @@ from splitbrain.cluster.client.commit import Committer
 from splitbrain.cluster.client.failpoints import ClientFailpoints
 from splitbrain.cluster.client.gc import GarbageDriver, Holder
 from splitbrain.cluster.client.group_commit import Coordinator
-from splitbrain.cluster.client.options import SAFE_WINDOW_MS, ClientOptions
+from splitbrain.cluster.client.options import ClientOptions
 from splitbrain.cluster.client.raw import RawClient, RawOptions
 from splitbrain.cluster.client.resolver import Resolver
 from splitbrain.cluster.client.snapshot import Snapshot
@@ -39,7 +39,7 @@ from splitbrain.systems.minitikv.conflicts import conflict_gauges
 from splitbrain.systems.minitikv.garbage import GarbageCollector, garbage_times
 from splitbrain.systems.minitikv.load import BUCKET_MS, CountingCaller, Load
 from splitbrain.systems.minitikv.node_roles import labels_of
-from splitbrain.systems.minitikv.options import resilience_of, retry_of
+from splitbrain.systems.minitikv.options import ResilienceOptions, SessionOptions
 from splitbrain.systems.minitikv.records import Records
 from splitbrain.systems.minitikv.replicas import ReplicaCheck
 from splitbrain.systems.minitikv.retention import ReaderSession, Retention
@@ -93,31 +93,32 @@ class RunningMinitikv:
         config = next(plan.store for plan in plans.values() if plan.store is not None)
         self._config = config
         self._stores = config.nodes
-        self._options = RawOptions(
+        self._options = options = SessionOptions.of(spec)
+        self._resilience = ResilienceOptions.of(spec)
+        self._raw_options = RawOptions(
             op_timeout_s=op_timeout_s,
-            prefer=str(spec.options.get("route", "bound")),  # type: ignore[arg-type]
+            prefer=options.route,
             read_from=str(spec.options.get("read-from", "leader")),  # type: ignore[arg-type]
-            retry=retry_of(spec),
-            attempt_timeout_s=resilience_of(spec)["rpc_timeout_s"],
+            retry=self._resilience.retry_policy,
+            attempt_timeout_s=self._resilience.call_timeout,
         )
         self._load = Load(testbed.time_ns)
         self._op_timeout_s = op_timeout_s
-        self._lock_ttl_ms = int(spec.options.get("lock-ttl-ms", op_timeout_s * 500))
+        self._lock_ttl_ms = int(options.lock_ttl_ms or op_timeout_s * 500)
         self._failpoints = ClientFailpoints(pacer)
         self._sessions: list[RawClient | TxnClient] = []
         self._group_client: TxnClient | None = None
         self._readers = self._varied_sessions = self._kv_sessions = 0
-        varied = spec.options.get("requests") == "varied"
+        varied = options.requests == "varied"
         self._requests_random = random.child("requests") if varied else None
         self._callers: dict[str, Caller] = {}
-        self._shares_client = bool(spec.options.get("share-client", False))
         self._shared_clients: dict[str, TxnClient] = {}
         self._shared_raw_clients: dict[str, RawClient] = {}
         self._garbage_times = garbage_times(spec, op_timeout_s)
         self._garbage_collector: GarbageCollector | None = None
         self._retention = (
             Retention(testbed.time_ns, pacer, self._statuses)
-            if "gc-life-s" in spec.options
+            if options.gc_life_s is not None
             else None
         )
         self._records = Records(testbed, self._stores, self._shared_caller, op_timeout_s)
@@ -215,11 +216,11 @@ class RunningMinitikv:
                 self._stores,
                 self._random.stream("client", number),
                 node=node,
-                options=self._options,
+                options=self._raw_options,
                 members=self._config.pd,
             )
             self._sessions.append(client)
-        if self._shares_client:
+        if self._options.share_client:
             self._shared_raw_clients[node] = client
         if self._requests_random is not None:
             return VariedKvSession(
@@ -233,13 +234,13 @@ class RunningMinitikv:
             stream = self._random.stream("groups")
             self._group_client = self._txn_client(self._op_timeout_s, stream)
         coordinator = self._group_client.coordinator
-        retries = int(self._spec.options.get("conflict-retries", 0))
+        retries = self._options.conflict_retries
         limit_s = self._garbage_times.limit_s
         client = self._shared_clients.get(node)
         if client is None:
             client = self._txn_client(self._op_timeout_s, home=node, coordinator=coordinator)
             self._sessions.append(client)
-        if self._shares_client:
+        if self._options.share_client:
             self._shared_clients[node] = client
         session = TxnSession(
             client,
@@ -249,7 +250,7 @@ class RunningMinitikv:
             # Retries must end before the harness's own limit for the operation.
             limit_s=min(limit_s, 3 * self._op_timeout_s) if retries else limit_s,
             compare=self._compare,
-            shared=self._shares_client,
+            shared=self._options.share_client,
             retries=retries,
             record=SessionTxn
             if self._requests_random is None
@@ -338,8 +339,8 @@ class RunningMinitikv:
                 op_timeout_s=op_timeout_s,
                 home=home,
                 labels=labels,
-                safe_window_ms=int(self._spec.options.get("safe-window-ms", SAFE_WINDOW_MS)),
-                **resilience_of(self._spec),
+                safe_window_ms=self._options.safe_window_ms,
+                **self._resilience.client_fields(),
             ),
             committer=with_bugs(Committer, bugs),
             resolver=with_bugs(Resolver, bugs),

@@ -8,81 +8,50 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from splitbrain.checkers.replicas import REPLICAS
-from splitbrain.cluster.client.options import SAFE_WINDOW_MS
-from splitbrain.cluster.config import KNOBS, StoreConfig
-from splitbrain.cluster.pd.config import PD_KNOBS, PdConfig
+from splitbrain.cluster.config import StoreConfig
+from splitbrain.cluster.pd.config import PdConfig
 from splitbrain.cluster.places import PLACES
 from splitbrain.cluster.storage.logfile import LOG_FILE
 from splitbrain.contracts.fault import Fault, Limit
-from splitbrain.contracts.option import MOST, Option
 from splitbrain.contracts.spec import Scalar, ScheduledFault, TestSpec
 from splitbrain.contracts.system import Bug, Choices, RunningSystem, System
 from splitbrain.contracts.testbed import Testbed
-from splitbrain.contracts.topology import replicas_of
 from splitbrain.env import Pacer
 from splitbrain.env.random import Random
 from splitbrain.errors import RequestError
 from splitbrain.history.history import History
-from splitbrain.systems.minitikv import options as resilience
 from splitbrain.systems.minitikv.client_steps import CLIENT_ACTIONS
 from splitbrain.systems.minitikv.knobs import drawn_knobs, drawn_options, world_options
 from splitbrain.systems.minitikv.node_roles import (
     MEMBERS,
-    ROLE_OPTIONS,
     ZONE,
+    RoleOptions,
     check_roles,
+    has_pd,
     has_pd_nodes,
     labels_of,
     members_of,
+    replicas_of,
     spares_of,
     stores_of,
+)
+from splitbrain.systems.minitikv.options import (
+    PdOptions,
+    ResilienceOptions,
+    SessionOptions,
+    StoreOptions,
+    check_client_options,
 )
 
 if TYPE_CHECKING:  # not loaded only to list systems
     from splitbrain.systems.minitikv.running import NodePlan
 
 OPTIONS = {
-    **KNOBS,
-    **PD_KNOBS,
-    **ROLE_OPTIONS,
-    **resilience.OPTIONS,
-    "gc-life-s": "seconds after which old versions are garbage-collected; 0: never",
-    "gc-hold-s": Option(
-        words=(
-            "seconds for which a read of old versions keeps them from garbage collection; "
-            "0: not at all"
-        ),
-        default=0,
-        between=(0, MOST),
-        whole=True,
-    ),
-    "txn-limit-s": "how long a transaction may last; with gc-life-s, less than that",
-    "lock-ttl-ms": "time to live of a lock whose client is silent, in milliseconds",
-    "safe-window-ms": Option(
-        words=(
-            "how far ahead a store may choose the timestamp of an async or one-phase commit; "
-            "beyond that the commit takes two phases"
-        ),
-        default=SAFE_WINDOW_MS,
-        between=(0, 3_600_000),
-        whole=True,
-    ),
-    "route": Option(
-        words="which store a raw client asks first: bound, always (its own), leader-cache",
-        one_of=("bound", "always", "leader-cache"),
-    ),
-    "conflict-retries": Option(
-        words="how often a transaction is retried after a conflict; 0: it fails",
-        default=0,
-        between=(0, 1000),
-        whole=True,
-    ),
-    "requests": Option(
-        words="how clients ask for keys: single, or varied: also several at once, and by ranges",
-        default="single",
-        one_of=("single", "varied"),
-    ),
-    "share-client": "sessions of one node share a client, as threads of one program do",
+    **RoleOptions.declarations(),
+    **StoreOptions.declarations(),
+    **PdOptions.declarations(),
+    **SessionOptions.declarations(),
+    **ResilienceOptions.declarations(),
 }
 
 SCALE = 1 / 3
@@ -184,9 +153,9 @@ class Minitikv(System):
             nodes=stores,
             scale=_scale(spec),
             mode="txn" if spec.vocabulary == "txn" else "raw",
-            pd=members if spec.driven else (),
+            pd=members if has_pd(spec) else (),
             region_heartbeat_s=driver.region_heartbeat_s,
-            first_stores=stores[: driver.replicas] if spec.driven else (),
+            first_stores=stores[: driver.replicas] if has_pd(spec) else (),
             labels={store: labels_of(spec, store) for store in stores} if spec.topology else {},
             bugs=spec.bugs,
         )
@@ -198,7 +167,7 @@ class Minitikv(System):
 
     def pd_config(self, spec: TestSpec, node: str) -> PdConfig | None:
         """The configuration of the placement driver's member on ``node``; None: there is none."""
-        if not spec.driven or node not in members_of(spec):
+        if not has_pd(spec) or node not in members_of(spec):
             return None
         return _pd_config(spec, node)
 
@@ -231,13 +200,7 @@ class Minitikv(System):
                 f"option read-from={mode}: {spec.workload} works on {_KINDS[spec.vocabulary]}, which "
                 f"are read from {', '.join(modes)}"
             )
-        gc_options = [name for name in ("gc-life-s", "gc-hold-s") if name in spec.options]
-        if gc_options and spec.vocabulary != "txn":
-            raise RequestError(
-                f"option {gc_options[0]}: {spec.workload} works on raw keys, which have no older "
-                "versions"
-            )
-        resilience.check_resilience(spec, op_timeout_s(spec, self.config(spec, spec.nodes[0])))
+        check_client_options(spec, op_timeout_s(spec, self.config(spec, spec.nodes[0])))
         for node in spec.nodes:
             self._plan(spec, node)
 
@@ -312,3 +275,6 @@ def _pd_config(spec: TestSpec, node: str) -> PdConfig:
 def op_timeout_s(spec: TestSpec, config: StoreConfig) -> float:
     """How long a client waits for one operation: ``op-timeout``, by default 2 T."""
     return float(spec.options.get("op-timeout", 2 * config.election_timeout_s))
+
+
+SYSTEMS = {"minitikv": Minitikv}

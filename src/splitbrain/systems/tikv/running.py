@@ -7,7 +7,7 @@ import secrets
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final, NoReturn
 
-from splitbrain.cluster.client.options import ClientOptions
+from splitbrain.cluster.client.options import ClientOptions, TxnOptions
 from splitbrain.cluster.client.raw import RawClient, RawOptions
 from splitbrain.cluster.client.region_client import RegionClient
 from splitbrain.cluster.client.txn import TxnClient
@@ -19,6 +19,7 @@ from splitbrain.env import Pacer
 from splitbrain.env.random import Random
 from splitbrain.errors import Definite, HarnessError, HostError, NodeFailed
 from splitbrain.systems.minitikv.sessions import KvSession, SharedCaller, TxnSession, raw_client
+from splitbrain.systems.tikv.options import TikvOptions
 
 _READY_S = 10.0
 _MIN_VERSION: Final = (5, 0, 1)
@@ -41,6 +42,7 @@ class RunningTikv:
         self._pacer = pacer
         self._cluster = cluster
         self._op_timeout_s = op_timeout_s
+        self._tikv_options = TikvOptions.of(spec)
         self._caller = cluster.caller()
         self._sessions = 0
         self._stores: list[StoreMeta] = []
@@ -56,10 +58,8 @@ class RunningTikv:
             HostError: a store is too old, or the cluster holds keys of the other kind.
         """
         await self._refuse_old()
-        allows_mixture = str(self._spec.options.get("mixed-keys", "")).lower() == "true"
-        if (
-            not self._cluster.is_minitikv and not allows_mixture
-        ):  # minitikv itself refuses the other kind
+        # minitikv itself rejects keys of the other kind.
+        if not self._cluster.is_minitikv and not self._tikv_options.mixed_keys:
             await self._refuse_mixture()
         end_ns = self._pacer.monotonic_ns() + int(_READY_S * 1e9)
         session: Any = await (self.txn if self._spec.vocabulary == "txn" else self.kv)(
@@ -139,12 +139,13 @@ class RunningTikv:
             self._stream(),
             options=self._options,
         )
+        defaults = TxnOptions()
         return TxnSession(
             client,
             _no_records,
             node=node,
-            lock_ttl_ms=int(self._spec.options.get("lock-ttl-ms", 3000)),
-            limit_s=float(self._spec.options.get("txn-limit-s", 30.0)),
+            lock_ttl_ms=int(self._tikv_options.lock_ttl_ms or defaults.lock_ttl_ms),
+            limit_s=self._tikv_options.txn_limit_s or defaults.limit_s,
             compare=_no_comparison,
             prefix=self._prefix,
         )

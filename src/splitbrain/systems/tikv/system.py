@@ -9,9 +9,6 @@ these are listed as not checked.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
-from splitbrain.contracts.option import Option
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import RunningSystem, System
 from splitbrain.contracts.testbed import Testbed
@@ -20,28 +17,13 @@ from splitbrain.env.random import Random
 from splitbrain.errors import RequestError
 from splitbrain.systems.endpoints import addresses_in
 from splitbrain.systems.existing_system import refuse_faults
-
-if TYPE_CHECKING:
-    from splitbrain.env.grpc_channels import Tls
+from splitbrain.systems.tikv.options import TikvOptions
 
 _OP_TIMEOUT_S = 5.0
 _DISCOVERY_S = 5.0
-_FILES = ("ca", "cert", "key")
 
-OPTIONS = {
-    "ca": Option(
-        words=(
-            "tikv over TLS: file with the certificate of the authority that signed those "
-            "of PD and the stores"
-        )
-    ),
-    "cert": Option(words="tikv over TLS: file with the client's own certificate"),
-    "key": Option(words="tikv over TLS: file with the private key of the client's certificate"),
-    "mixed-keys": Option(
-        words="tikv: true lets the test mix raw keys and transactional keys in one cluster",
-        one_of=("true", "false"),
-    ),
-}
+
+OPTIONS = TikvOptions.declarations()
 
 
 def endpoints_of(spec: TestSpec) -> tuple[str, ...]:
@@ -81,7 +63,8 @@ class Tikv(System):
             Unsupported: faults.
         """
         endpoints_of(spec)
-        if "ca" not in spec.options and any(name in spec.options for name in _FILES):
+        options = TikvOptions.of(spec)
+        if options.ca is None and (options.cert, options.key) != (None, None):
             raise RequestError(
                 "options cert and key go with ca, the certificate of the "
                 "authority that signed them"
@@ -98,14 +81,11 @@ class Tikv(System):
             RequestError: a TLS file is invalid.
         """
         from splitbrain.cluster.discovery import discover
+        from splitbrain.env.grpc_channels import Tls
         from splitbrain.systems.tikv.running import RunningTikv
 
-        cluster = await discover(endpoints_of(spec), pacer, _DISCOVERY_S, _tls(spec))
+        options, tls = TikvOptions.of(spec), None
+        if options.ca is not None:
+            tls = Tls(ca=options.ca, cert=options.cert or "", key=options.key or "")
+        cluster = await discover(endpoints_of(spec), pacer, _DISCOVERY_S, tls)
         return RunningTikv(spec, random, pacer, cluster, self.op_timeout_s(spec))
-
-
-def _tls(spec: TestSpec) -> Tls | None:
-    from splitbrain.env.grpc_channels import Tls
-
-    files = {name: str(spec.options[name]) for name in _FILES if name in spec.options}
-    return Tls(**files) if files else None
