@@ -19,7 +19,10 @@ from typing import Final, TypeVar
 T = TypeVar("T")
 
 ON_DEMAND: Final = ("systems.minitikv", "systems.tikv")
-"""Systems that are imported only if no other module has a name, because they are large."""
+"""Systems that are imported only if no other module has a name, because they are large.
+
+Their packages import nothing: ``SYSTEMS`` and ``OPTIONS`` are in their module ``system``.
+"""
 
 
 class Table(Mapping[str, T]):
@@ -89,6 +92,8 @@ class Table(Mapping[str, T]):
                 yield f"{system}.system"
 
     def _entries(self, module: str) -> Mapping[str, T]:
+        if module in ON_DEMAND and self._name in ("SYSTEMS", "OPTIONS"):
+            module += ".system"
         entries: Mapping[str, T] = vars(import_module(f"splitbrain.{module}")).get(
             self._name, {}
         )

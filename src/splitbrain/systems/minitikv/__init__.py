@@ -1,3 +1,4 @@
-"""minitikv on a testbed: how its stores start, its clients, and its fault model."""
+"""minitikv as a system under test.  ``splitbrain.cluster`` has the database itself.
 
-from splitbrain.systems.minitikv.system import OPTIONS, SYSTEMS
+This file imports nothing, so that the operator and other subpackages do not load the whole system.
+"""

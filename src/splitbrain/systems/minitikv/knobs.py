@@ -11,9 +11,12 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from splitbrain.cluster.config import StoreConfig
+from splitbrain.contracts.shared_options import NO_CHECK, ConsistencyOptions, RunOptions
 from splitbrain.contracts.spec import Scalar, TestSpec
 from splitbrain.contracts.system import Choices
 from splitbrain.env.random import Random
+from splitbrain.systems.minitikv.node_roles import RoleOptions, has_pd
+from splitbrain.systems.minitikv.options import PdOptions, SessionOptions, StoreOptions
 
 _ODD_SHARE = 0.25
 """The share of runs in which a knob differs from its default."""
@@ -41,7 +44,7 @@ def drawn_knobs(spec: TestSpec) -> Mapping[str, Any]:
     {}
     """
     random = Random(spec.seed).child("store-knobs")
-    needs_random_timeouts = bool(spec.topology) or not spec.options.get("pre-vote", True)
+    needs_random_timeouts = bool(spec.topology) or not StoreOptions.of(spec).pre_vote
     return {
         name: random.stream(name).choice(choices)
         for name, choices in _CHOICES.items()
@@ -84,36 +87,40 @@ def drawn_options(
     Leases serve no reads where clocks may drift further than they allow.
 
     >>> stores = ("n1", "n2", "n3", "n4", "n5")
-    >>> options = drawn_options(TestSpec(workload="register", seed=1), stores)
-    >>> options["snapshot-every"], options["lease-reads"], options["slow-disks"]
-    (25, True, 'n4=10')
+    >>> drawn = StoreOptions.of(drawn_options(TestSpec(workload="register", seed=1), stores))
+    >>> drawn.snapshot_every, drawn.lease_reads
+    (25, True)
     """
     choices = Choices(Random(spec.seed).child("draws"))
     table = {**_OPTIONS, **(_TXN_OPTIONS if spec.vocabulary == "txn" else {})}
+    given = ConsistencyOptions.given(spec)
+    if given.locking_reads is not None:  # without locks, updates may legitimately be lost
+        table.pop("txn-mode", None)
+    if given.promise is not None:
+        table.pop("read-from")
     options = {name: choices.choice(name, values) for name, values in table.items()}
     config = StoreConfig(node=stores[0], nodes=tuple(stores))
     if float(spec.options.get("drift", 0.0)) > config.lease_drift_bound:
-        options["lease-reads"] = False
+        options |= StoreOptions.named(lease_reads=False)
     if spec.vocabulary == "kv":
         timeout_t = choices.choice("op-timeout", _OP_TIMEOUT_T)
-        options["op-timeout"] = round(timeout_t * election_s, 3)
-    if (
-        spec.topology and "lock-ttl-ms" in options
-    ):  # a commit goes from site to site several times
-        options["lock-ttl-ms"] = max(_SITES_LOCK_TTL_MS, int(options["lock-ttl-ms"]))
-    if "locking-reads" in spec.options:  # without locks updates may lawfully be lost
-        options.pop("txn-mode", None)
-    if "promise" in spec.options:
-        del options["read-from"]
-    if spec.driven and len(stores) - int(spec.options.get("spares", 0)) > _REPLICAS:
-        options["replicas"] = _REPLICAS
+        options |= _op_timeout(timeout_t * election_s)
+    lock_ttl_ms = SessionOptions.of(options).lock_ttl_ms
+    if spec.topology and lock_ttl_ms:  # a commit goes from site to site several times
+        options |= SessionOptions.named(lock_ttl_ms=max(_SITES_LOCK_TTL_MS, int(lock_ttl_ms)))
+    if has_pd(spec) and len(stores) - RoleOptions.of(spec).spares > _REPLICAS:
+        options |= PdOptions.named(replicas=_REPLICAS)
     stream = choices.stream("slow-store")
     option = stream.choice(tuple(_SLOW_STORES))
     store, slow_ms = stream.choice(tuple(stores)), stream.choice(_SLOW_STORES[option])
     options[option] = f"{store}={slow_ms}"
     if spec.vocabulary == "txn" and slow_ms >= _VERY_SLOW_MS:
-        options["op-timeout"] = round(_SLOW_OP_TIMEOUT_T * election_s, 3)
+        options |= _op_timeout(_SLOW_OP_TIMEOUT_T * election_s)
     return options
+
+
+def _op_timeout(seconds: float) -> dict[str, Scalar]:
+    return RunOptions.named(op_timeout=round(seconds, 3))
 
 
 _WORLD: Mapping[str, tuple[Scalar | None, ...]] = {
@@ -181,11 +188,11 @@ def world_options(
     table = {**_WORLD, **(_WORLD_TXN if transactional else _WORLD_RAW)}
     options = {name: choices.choice(name, values) for name, values in table.items()}
     config = StoreConfig(
-        node=stores[0], nodes=tuple(stores), scale=float(options["scale"] or scale)
+        node=stores[0], nodes=tuple(stores), scale=RunOptions.of(options).scale or scale
     )
     timeout_t = choices.choice("patience", _WORLD_OP_TIMEOUT_T[spec.vocabulary])
-    options["op-timeout"] = round(timeout_t * config.election_timeout_s, 3)
-    if transactional or options["pd"]:
+    options |= _op_timeout(timeout_t * config.election_timeout_s)
+    if transactional or RoleOptions.of(options).pd:
         options |= {
             name: choices.choice(name, values) for name, values in _WORLD_DRIVEN.items()
         }
@@ -195,29 +202,27 @@ def world_options(
         replicas = choices.choice(
             "replicas", (default_replicas, default_replicas, *range(1, replicas_max + 1))
         )
-        options["replicas"] = replicas
+        options |= PdOptions.named(replicas=replicas)
         if replicas == 1:
-            options["check"] = "none"  # there are no replicas to compare
+            options |= RunOptions.named(check=NO_CHECK)  # there are no replicas to compare
         if spares:
-            options["spares"] = spares
+            options |= RoleOptions.named(spares=spares)
     elif len(stores) > _REPLICAS and choices.choice("few-founders", (False, False, True)):
-        options["first-stores"] = ",".join(
-            stores[:_REPLICAS]
-        )  # ``change-members`` lets others join
+        # The fault ``change-members`` lets the other stores join.
+        options |= StoreOptions.named(first_stores=",".join(stores[:_REPLICAS]))
     # With fixed timeouts the same nodes win elections again and again, with the entries that they had.
     quickest = choices.choice("quickest-store", (None, None, None, *range(len(stores))))
     if quickest is not None:
         stores_by_rank = (*stores[quickest:], *stores[:quickest])
-        options["election-timeouts"] = ",".join(
-            f"{store}={1 + rank / 2:g}" for rank, store in enumerate(stores_by_rank)
-        )
+        timeouts = (f"{store}={1 + rank / 2:g}" for rank, store in enumerate(stores_by_rank))
+        options |= StoreOptions.named(election_timeouts=",".join(timeouts))
     # At most one of a slow applier and a slow disk: with both, few operations would finish.
     option = choices.choice("slow-store", ("", *_SLOW_STORES))
     if option and len(stores) >= _REPLICAS:  # with fewer stores every majority would include it
         store_delays = tuple(f"{store}={ms}" for store in stores for ms in _SLOW_STORES[option])
         options[option] = choices.choice(option, store_delays)
-        if transactional and int(options["replicas"] or 0) < _REPLICAS:
+        if transactional and PdOptions.of(options).replicas < _REPLICAS:
             # Its regions wait for it at each write: with a short timeout none would ever succeed.
             longest_t = max(_WORLD_OP_TIMEOUT_T["txn"])
-            options["op-timeout"] = round(longest_t * config.election_timeout_s, 3)
+            options |= _op_timeout(longest_t * config.election_timeout_s)
     return {name: value for name, value in options.items() if value is not None}

@@ -18,6 +18,7 @@ from splitbrain.cluster.client.options import SAFE_WINDOW_MS
 from splitbrain.cluster.config import StoreConfig, knobs_of, numbers_by_node
 from splitbrain.cluster.pd.config import PdConfig
 from splitbrain.contracts.option import MOST, Options, option
+from splitbrain.contracts.shared_options import TestbedOptions, ConsistencyOptions, RunOptions
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import RequestError
 
@@ -28,6 +29,8 @@ def _options_class(config_class: type[msgspec.Struct], owner: str, **defaults: A
     defaults = {f.name: f.default for f in msgspec.structs.fields(config_class)} | defaults
     annotations, declarations = {}, {}
     for name, knob in knobs_of(config_class).items():
+        if hasattr(TestbedOptions, name):  # every system has it
+            continue
         is_scalar = types[name] in (bool, int, float)
         annotations[name] = types[name] if is_scalar else str
         declarations[name] = option(
@@ -204,7 +207,7 @@ def _conflict(name: str, spec: TestSpec, op_timeout_s: float) -> str:
     breaker_times = {"breaker-open-s": options.breaker_open_s, "health-s": options.health_s}
     if options.breaker == "none" and breaker_times.get(name):
         return "with breaker=none no store is ever avoided"
-    if name == "balancer" and spec.options.get("read-from", "leader") == "leader":
+    if name == "balancer" and ConsistencyOptions.of(spec).read_from == "leader":
         return "only the leader is read from; choose others by read-from, such as follower"
     if name == "balancer-weights":
         return _weights_conflict(options, spec.nodes)

@@ -27,6 +27,7 @@ from splitbrain.cluster.config import StoreConfig
 from splitbrain.cluster.factory import build_node
 from splitbrain.cluster.messages.pd import AllocId
 from splitbrain.cluster.pd.config import PdConfig
+from splitbrain.contracts.shared_options import ConsistencyOptions, RunOptions
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.testbed import Node, Program, Testbed
 from splitbrain.contracts.topology import site_of
@@ -98,7 +99,7 @@ class RunningMinitikv:
         self._raw_options = RawOptions(
             op_timeout_s=op_timeout_s,
             prefer=options.route,
-            read_from=str(spec.options.get("read-from", "leader")),  # type: ignore[arg-type]
+            read_from=ConsistencyOptions.of(spec).read_from,  # type: ignore[arg-type]
             retry=self._resilience.retry_policy,
             attempt_timeout_s=self._resilience.call_timeout,
         )
@@ -291,7 +292,7 @@ class RunningMinitikv:
             self._pacer,
             limit_s=limit_s,
             poll_s=tick_s,
-            growing="compare-every-s" in self._spec.options,
+            growing=RunOptions.given(self._spec).compare_every_s is not None,
             recovery=recovery,
             target_replicas=max(
                 plan.pd.replicas if plan.pd else 0 for plan in self._plans.values()

@@ -13,6 +13,7 @@ from splitbrain.cluster.pd.config import PdConfig
 from splitbrain.cluster.places import PLACES
 from splitbrain.cluster.storage.logfile import LOG_FILE
 from splitbrain.contracts.fault import Fault, Limit
+from splitbrain.contracts.shared_options import ConsistencyOptions, RunOptions
 from splitbrain.contracts.spec import Scalar, ScheduledFault, TestSpec
 from splitbrain.contracts.system import Bug, Choices, RunningSystem, System
 from splitbrain.contracts.testbed import Testbed
@@ -146,22 +147,8 @@ class Minitikv(System):
     def config(self, spec: TestSpec, node: str) -> StoreConfig:
         from splitbrain.systems.minitikv.garbage import garbage_times
 
-        stores, members = stores_of(spec), members_of(spec)
-        driver = _pd_config(spec, members[0])
-        base = StoreConfig(
-            node=node,
-            nodes=stores,
-            scale=_scale(spec),
-            mode="txn" if spec.vocabulary == "txn" else "raw",
-            pd=members if has_pd(spec) else (),
-            region_heartbeat_s=driver.region_heartbeat_s,
-            first_stores=stores[: driver.replicas] if has_pd(spec) else (),
-            labels={store: labels_of(spec, store) for store in stores} if spec.topology else {},
-            bugs=spec.bugs,
-        )
-        knobs = drawn_knobs(spec) if spec.substrate == "sim" else {}
-        config = base.with_options({**knobs, **spec.options})
-        if garbage_times(spec, op_timeout_s(spec, config)).any:
+        config = _store_config(spec, node)
+        if garbage_times(spec, self.op_timeout_s(spec)).any:
             return config
         return msgspec.structs.replace(config, gc_poll_s=0.0)  # the safe point never moves
 
@@ -179,7 +166,7 @@ class Minitikv(System):
         return stores_of(spec)
 
     def election_timeout_s(self, spec: TestSpec) -> float:
-        return self.config(spec, spec.nodes[0]).election_timeout_s
+        return _store_config(spec, spec.nodes[0]).election_timeout_s
 
     def times(self, spec: TestSpec) -> Mapping[str, float]:
         """Protocol times in seconds."""
@@ -188,19 +175,19 @@ class Minitikv(System):
             "election_timeout": round(config.election_timeout_s, 4),
             "heartbeat": round(config.heartbeat_s * config.scale, 4),
             "lease": round(config.lease_s * config.scale, 4),
-            "operation_timeout": round(op_timeout_s(spec, config), 4),
+            "operation_timeout": round(self.op_timeout_s(spec), 4),
         }
 
     def validate(self, spec: TestSpec) -> None:
         """Raise RequestError for invalid options."""
         check_roles(spec)
-        mode, modes = spec.options.get("read-from", "leader"), READ_FROM[spec.vocabulary]
+        mode, modes = ConsistencyOptions.of(spec).read_from, READ_FROM[spec.vocabulary]
         if mode not in modes:
             raise RequestError(
                 f"option read-from={mode}: {spec.workload} works on {_KINDS[spec.vocabulary]}, which "
                 f"are read from {', '.join(modes)}"
             )
-        check_client_options(spec, op_timeout_s(spec, self.config(spec, spec.nodes[0])))
+        check_client_options(spec, self.op_timeout_s(spec))
         for node in spec.nodes:
             self._plan(spec, node)
 
@@ -208,8 +195,8 @@ class Minitikv(System):
         self, spec: TestSpec, kind: str, settings: Mapping[str, str] | None = None
     ) -> str:
         """Which setting explains an anomaly of that kind."""
-        pessimistic = spec.options.get("txn-mode", "optimistic") != "optimistic"
-        reads_snapshots = pessimistic and not spec.options.get("locking-reads", True)
+        options = ConsistencyOptions.of(spec)
+        reads_snapshots = options.txn_mode != "optimistic" and not options.locking_reads
         if reads_snapshots and kind.startswith(_STALE_READ_KINDS):
             return (
                 "locking-reads=false lets pessimistic transactions read a snapshot without "
@@ -243,8 +230,7 @@ class Minitikv(System):
         from splitbrain.systems.minitikv.running import start_nodes
 
         plans = {node: self._plan(spec, node) for node in spec.nodes}
-        timeout_s = op_timeout_s(spec, self.config(spec, spec.nodes[0]))
-        return start_nodes(spec, testbed, random, pacer, plans, timeout_s)
+        return start_nodes(spec, testbed, random, pacer, plans, self.op_timeout_s(spec))
 
     def _plan(self, spec: TestSpec, node: str) -> NodePlan:
         from splitbrain.systems.minitikv.running import NodePlan
@@ -256,7 +242,7 @@ class Minitikv(System):
 
 
 def _scale(spec: TestSpec) -> float:
-    return float(spec.options.get("scale", SCALE))
+    return RunOptions.of(spec).scale or SCALE
 
 
 def _pd_config(spec: TestSpec, node: str) -> PdConfig:
@@ -272,9 +258,22 @@ def _pd_config(spec: TestSpec, node: str) -> PdConfig:
     return base.with_options(spec.options)
 
 
-def op_timeout_s(spec: TestSpec, config: StoreConfig) -> float:
-    """How long a client waits for one operation: ``op-timeout``, by default 2 T."""
-    return float(spec.options.get("op-timeout", 2 * config.election_timeout_s))
+def _store_config(spec: TestSpec, node: str) -> StoreConfig:
+    stores, members = stores_of(spec), members_of(spec)
+    driver = _pd_config(spec, members[0])
+    base = StoreConfig(
+        node=node,
+        nodes=stores,
+        scale=_scale(spec),
+        mode="txn" if spec.vocabulary == "txn" else "raw",
+        pd=members if has_pd(spec) else (),
+        region_heartbeat_s=driver.region_heartbeat_s,
+        first_stores=stores[: driver.replicas] if has_pd(spec) else (),
+        labels={store: labels_of(spec, store) for store in stores} if spec.topology else {},
+        bugs=spec.bugs,
+    )
+    knobs = drawn_knobs(spec) if spec.substrate == "sim" else {}
+    return base.with_options({**knobs, **spec.options})
 
 
 SYSTEMS = {"minitikv": Minitikv}

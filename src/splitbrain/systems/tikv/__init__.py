@@ -1,5 +1,1 @@
-"""A TiKV cluster that runs already, reached by the addresses of its placement driver."""
-
-from splitbrain.systems.tikv.system import OPTIONS, Tikv
-
-SYSTEMS = {"tikv": Tikv}
+"""An existing TiKV cluster, reached by the addresses of its placement driver."""

@@ -9,6 +9,7 @@ these are listed as not checked.
 
 from __future__ import annotations
 
+from splitbrain.contracts.shared_options import ConsistencyOptions, RunOptions
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import RunningSystem, System
 from splitbrain.contracts.testbed import Testbed
@@ -34,7 +35,7 @@ def endpoints_of(spec: TestSpec) -> tuple[str, ...]:
     """
     from splitbrain.cluster.discovery import is_address
 
-    addresses = addresses_in(spec.options.get("endpoints", ""))
+    addresses = addresses_in(RunOptions.of(spec).endpoints or "")
     for address in addresses:
         if not is_address(address):
             raise RequestError(f"--endpoints {address!r}: write it as HOST:PORT")
@@ -52,8 +53,8 @@ class Tikv(System):
     election_s = 10.0
     """TiKV's raft-election-timeout as shipped."""
 
-    def op_timeout_s(self, spec: TestSpec) -> float:
-        return float(spec.options.get("op-timeout", _OP_TIMEOUT_S))
+    def default_op_timeout_s(self, spec: TestSpec) -> float:
+        return _OP_TIMEOUT_S
 
     def validate(self, spec: TestSpec) -> None:
         """Refuse tests that need control over the cluster.
@@ -89,3 +90,6 @@ class Tikv(System):
             tls = Tls(ca=options.ca, cert=options.cert or "", key=options.key or "")
         cluster = await discover(endpoints_of(spec), pacer, _DISCOVERY_S, tls)
         return RunningTikv(spec, random, pacer, cluster, self.op_timeout_s(spec))
+
+
+SYSTEMS = {"tikv": Tikv}

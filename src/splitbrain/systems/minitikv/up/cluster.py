@@ -41,6 +41,7 @@ from splitbrain.errors import CannotError, HostError, NodeFailed, RequestError, 
 from splitbrain.substrates.heal import heal
 from splitbrain.substrates.journal import FileJournal
 from splitbrain.substrates.local import LocalSubstrate
+from splitbrain.substrates.local.testbed import LocalOptions
 from splitbrain.substrates.tools.private import make_private, private_path, remove_private
 from splitbrain.systems.minitikv.running import NodePlan, RunningMinitikv, start_nodes
 from splitbrain.systems.minitikv.system import SCALE
@@ -223,8 +224,7 @@ def bring_up(
         raise Unsupported(
             f"up starts processes of this machine, not nodes on {on!r}; leave out --on"
         )
-    options: dict[str, str | int | float | bool] = {"proxies": False, "port-base": port_base}
-    options["keep-data"] = directory is not None
+    options = LocalOptions.named(proxies=False, port_base=port_base, keep_data=directory is not None)
     with Signals(own_process=True) as signals, contextlib.suppress(KeyboardInterrupt):
         label = f"splitbrain-up-{secrets.token_hex(8)}"
         with _open_directory(directory, shape, label, signals) as (directory_path, journal):
