@@ -107,7 +107,7 @@ def test_a_package_of_which_something_is_possible_runs_with_that() -> None:
 def test_a_system_without_the_workloads_vocabulary_is_refused(tmp_path: Path) -> None:
     path = tmp_path / "plug.py"
     path.write_text(
-        "from splitbrain.systems.minitikv import Minitikv\n"
+        "from splitbrain.systems.minitikv.system import Minitikv\n"
         "class Logs(Minitikv):\n"
         "    name = 'logs'\n"
         "    vocabularies = frozenset({'log'})\n"

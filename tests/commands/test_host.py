@@ -117,7 +117,7 @@ def test_a_machine_without_free_ports_is_told(last: int, message: str, tmp_path:
 DYING = """
 import asyncio
 from splitbrain.contracts.testbed import Program
-from splitbrain.systems.minitikv import Minitikv
+from splitbrain.systems.minitikv.system import Minitikv
 
 class Dying(Minitikv):
     name = "dying"

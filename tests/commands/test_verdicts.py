@@ -193,7 +193,7 @@ def test_over_many_runs_one_that_failed_does_not_hide_the_others(
 
 def test_a_fault_outside_the_model_is_announced(invoke: Invoke, tmp_path: Path) -> None:
     (tmp_path / "frail.py").write_text(
-        "from splitbrain.systems.minitikv import Minitikv\n"
+        "from splitbrain.systems.minitikv.system import Minitikv\n"
         "class Frail(Minitikv):\n"
         "    name = 'frail'\n"
         "    fault_model = {}\n"

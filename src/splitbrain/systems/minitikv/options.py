@@ -18,7 +18,7 @@ from splitbrain.cluster.client.options import SAFE_WINDOW_MS
 from splitbrain.cluster.config import StoreConfig, knobs_of, numbers_by_node
 from splitbrain.cluster.pd.config import PdConfig
 from splitbrain.contracts.option import MOST, Options, option
-from splitbrain.contracts.shared_options import TestbedOptions, ConsistencyOptions, RunOptions
+from splitbrain.contracts.shared_options import ConsistencyOptions, TestbedOptions
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import RequestError
 

@@ -99,7 +99,7 @@ class RunningMinitikv:
         self._raw_options = RawOptions(
             op_timeout_s=op_timeout_s,
             prefer=options.route,
-            read_from=ConsistencyOptions.of(spec).read_from,  # type: ignore[arg-type]
+            read_from=ConsistencyOptions.of(spec).read_from,
             retry=self._resilience.retry_policy,
             attempt_timeout_s=self._resilience.call_timeout,
         )

@@ -9,7 +9,7 @@ these are listed as not checked.
 
 from __future__ import annotations
 
-from splitbrain.contracts.shared_options import ConsistencyOptions, RunOptions
+from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import RunningSystem, System
 from splitbrain.contracts.testbed import Testbed
