@@ -14,7 +14,7 @@ import click
 import msgspec
 
 import splitbrain
-from splitbrain.commands.printing import (
+from splitbrain.commands.output import (
     JSON,
     LOAD,
     POSITIVE,

@@ -19,7 +19,7 @@ from typing import Any, Final
 import msgspec
 
 from splitbrain.checkers.verdict import VALID
-from splitbrain.commands.printing import checked_row, error_row, explain
+from splitbrain.commands.output import checked_row, error_row, explain
 from splitbrain.errors import HostError
 from splitbrain.runner import catalog as catalogs
 from splitbrain.runner.catalog import Catalog

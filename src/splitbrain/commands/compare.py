@@ -9,7 +9,7 @@ import click
 import msgspec
 
 from splitbrain.checkers.verdict import UNKNOWN, worst
-from splitbrain.commands.printing import JSON, aligned, leave
+from splitbrain.commands.output import JSON, aligned, leave
 
 if TYPE_CHECKING:
     from splitbrain.results.compare import Comparison

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import click
 
-from splitbrain.commands.printing import NumberRange
+from splitbrain.commands.output import NumberRange
 
 
 @click.command()

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import click
 
-from splitbrain.commands.printing import leave
+from splitbrain.commands.output import leave
 from splitbrain.errors import RequestError
 
 

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from splitbrain.commands.printing import STORE
+from splitbrain.commands.output import STORE
 
 if TYPE_CHECKING:
     from splitbrain.results.serve.server import ServerAddress

@@ -12,7 +12,7 @@ import click
 import msgspec
 
 from splitbrain.commands.live import LiveLine
-from splitbrain.commands.printing import (
+from splitbrain.commands.output import (
     JSON,
     LOAD,
     POSITIVE,

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 import click
 import msgspec
 
-from splitbrain.commands.printing import JSON, STORE
+from splitbrain.commands.output import JSON, STORE
 from splitbrain.errors import RequestError
 from splitbrain.results.store_index import StoreIndex
 from splitbrain.results.trends.series import Series, series_of

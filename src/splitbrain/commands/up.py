@@ -14,7 +14,7 @@ import click
 import msgspec
 from click.core import ParameterSource
 
-from splitbrain.commands.printing import NumberRange
+from splitbrain.commands.output import NumberRange
 
 if TYPE_CHECKING:
     from rich.live import Live

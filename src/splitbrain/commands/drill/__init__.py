@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, NoReturn
 import click
 import msgspec
 
-from splitbrain.commands.printing import JSON, STORE, error_row, leave
+from splitbrain.commands.output import JSON, STORE, error_row, leave
 from splitbrain.errors import RequestError
 
 if TYPE_CHECKING:

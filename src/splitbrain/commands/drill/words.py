@@ -11,7 +11,7 @@ import msgspec
 from splitbrain.campaigns.drill.execution import DrillResult
 from splitbrain.campaigns.drill.plan import Plan, Turn, estimate_s
 from splitbrain.campaigns.drill.verdicts import ANOTHER_SHARD
-from splitbrain.commands.printing import aligned
+from splitbrain.commands.output import aligned
 from splitbrain.contracts.settings import duration_words, size_words
 from splitbrain.results.drill.record import ScenarioRecord
 from splitbrain.results.prune import Pruned

@@ -10,7 +10,7 @@ import click
 import msgspec
 
 from splitbrain.commands.drill import FILE, JOBS, refuse
-from splitbrain.commands.printing import JSON, STORE, leave
+from splitbrain.commands.output import JSON, STORE, leave
 from splitbrain.errors import RequestError
 
 

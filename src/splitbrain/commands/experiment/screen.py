@@ -13,7 +13,7 @@ from splitbrain.campaigns.experiment.execution import plan_of, setting_words
 from splitbrain.campaigns.experiment.form import Experiment
 from splitbrain.commands.drill.screen import Screen as DrillScreen
 from splitbrain.commands.drill.words import plan_text, seeds_text
-from splitbrain.commands.printing import aligned
+from splitbrain.commands.output import aligned
 from splitbrain.results.drill.cases import symbol
 from splitbrain.results.experiment.outcome_text import figure_rows, headline, ranking_text
 from splitbrain.results.experiment.record import ExperimentRecord
