@@ -14,7 +14,7 @@ import pytest
 from click.testing import CliRunner, Result
 
 from splitbrain.cli import main
-from splitbrain.commands.live import LiveLine
+from splitbrain.commands.output import LiveLine
 from splitbrain.contracts.spec import LeftOut, ScheduledFault, ScriptedOperation, TestSpec
 from splitbrain.harness.driver import Progress
 from splitbrain.runner.specify import rerun_command

@@ -150,7 +150,7 @@ def _run_all(
     first_test: Any, make_test: Any, count: int, run_test: Any, *, as_json: bool
 ) -> NoReturn:
     """Run the test with ``count`` successive seeds; an error in one run does not stop the others."""
-    from splitbrain.commands.live import LiveLine
+    from splitbrain.commands.output import LiveLine
     from splitbrain.runner.judge import worst_exit
     from splitbrain.runner.run import Abandoned
 
@@ -387,7 +387,7 @@ def report(run_directory: Path, output: Path | None, load: tuple[str, ...]) -> N
 def demo(seconds: float, seed: int, on: str, store: Path) -> None:
     """A correct cluster under faults, then one with a seeded bug: two verdicts, two reports."""
     from splitbrain.commands.demo import demo_parts, run_demo
-    from splitbrain.commands.live import LiveLine
+    from splitbrain.commands.output import LiveLine
     from splitbrain.runner import catalog as catalogs
 
     live = LiveLine(sys.stderr)

@@ -15,8 +15,15 @@ import click
 import msgspec
 
 from splitbrain.commands.drill import JOBS
-from splitbrain.commands.live import LiveLine
-from splitbrain.commands.output import JSON, LOAD, POSITIVE, STORE, leave, setting_option
+from splitbrain.commands.output import (
+    JSON,
+    LOAD,
+    POSITIVE,
+    STORE,
+    LiveLine,
+    leave,
+    setting_option,
+)
 from splitbrain.contracts.settings import SETTINGS, duration_words
 from splitbrain.errors import HostError, RequestError
 from splitbrain.results.text import plural

@@ -11,12 +11,12 @@ from typing import TYPE_CHECKING
 import click
 import msgspec
 
-from splitbrain.commands.live import LiveLine
 from splitbrain.commands.output import (
     JSON,
     LOAD,
     POSITIVE,
     STORE,
+    LiveLine,
     leave,
     print_finished,
     run_row,

@@ -20,7 +20,7 @@ from splitbrain.commands.drill.words import (
     seeds_text,
     summary,
 )
-from splitbrain.commands.live import LiveLine
+from splitbrain.commands.output import LiveLine
 from splitbrain.contracts.settings import duration_words
 
 
