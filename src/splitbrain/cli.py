@@ -386,7 +386,7 @@ def report(run_directory: Path, output: Path | None, load: tuple[str, ...]) -> N
 @STORE
 def demo(seconds: float, seed: int, on: str, store: Path) -> None:
     """A correct cluster under faults, then one with a seeded bug: two verdicts, two reports."""
-    from splitbrain.commands.demo import demo_parts, run_demo
+    from splitbrain.campaigns.demo import demo_parts, run_demo
     from splitbrain.commands.output import LiveLine
     from splitbrain.runner import catalog as catalogs
 

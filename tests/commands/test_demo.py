@@ -11,7 +11,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from splitbrain.commands.demo import Part, demo_parts, run_demo
+from splitbrain.campaigns.demo import Part, demo_parts, run_demo
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.runner import catalog as catalogs
 
@@ -75,7 +75,7 @@ def test_the_same_parts_in_simulation_give_what_is_expected(tmp_path: Path) -> N
 def test_the_verb_prints_both_reports(
     invoke: Callable[..., Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    from splitbrain.commands import demo as module
+    from splitbrain.campaigns import demo as module
 
     monkeypatch.setattr(
         module, "demo_parts", lambda **_: (part("valid", **CORRECT), part("invalid", **CORRECT))

@@ -18,7 +18,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from splitbrain.commands.demo import demo_parts
+from splitbrain.campaigns.demo import demo_parts
 from splitbrain.contracts.fault import Fault
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import SplitbrainError
