@@ -454,8 +454,8 @@ def list_(kind: str, directory: Path | None, as_json: bool, load: tuple[str, ...
 @main.command()
 def doctor() -> None:
     """Show what this machine supports, and how to get the rest."""
-    from splitbrain.commands.doctor import diagnose
     from splitbrain.runner import catalog as catalogs
+    from splitbrain.runner.doctor import diagnose
 
     rows = diagnose(catalogs.builtin())
     width = max(len(row[0]) for row in rows)

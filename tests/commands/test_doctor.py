@@ -12,11 +12,11 @@ from pathlib import Path
 import pytest
 from click.testing import Result
 
-from splitbrain.commands.doctor import diagnose
 from splitbrain.contracts.fault import Fault
 from splitbrain.contracts.spec import ScheduledFault, TestSpec
 from splitbrain.errors import SplitbrainError
 from splitbrain.runner.catalog import builtin, resolve
+from splitbrain.runner.doctor import diagnose
 
 COMMAND = (sys.executable, "-m", "splitbrain")
 FORGET = "import sys; sys.modules.update(docker=None, requests=None, psycopg=None)"
