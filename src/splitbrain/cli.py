@@ -58,7 +58,7 @@ _MODULES = {
     "image": "splitbrain.commands.image",
     "kubernetes": "splitbrain.commands.kubernetes",
     "mark": "splitbrain.commands.mark",
-    "new": "splitbrain.commands.new",
+    "new": "splitbrain.skeletons.writer",
     "prune": "splitbrain.commands.drill",
     "replay": "splitbrain.commands.shrink",
     "selftest": "splitbrain.commands.hunt",
