@@ -84,8 +84,8 @@ def drill(file: Path, as_json: bool, dry_run: bool, jobs: int | None, **argument
     from splitbrain.campaigns.drill.form import MalformedDrill
     from splitbrain.campaigns.drill.jobs import jobs_here
     from splitbrain.campaigns.drill.matrix import Catalogs
-    from splitbrain.commands.drill.screen import Screen, print_plan
-    from splitbrain.contracts.settings import duration_s, shard_of
+    from splitbrain.commands.drill.words import Screen, print_plan
+    from splitbrain.contracts.durations import duration_s, shard_of
 
     request = Request(
         file=file,
@@ -140,7 +140,7 @@ def prune(store: Path, dry_run: bool, **arguments: Any) -> None:
 
 
 def _retention(arguments: dict[str, Any]) -> Retention | None:
-    from splitbrain.contracts.settings import size_bytes
+    from splitbrain.contracts.durations import size_bytes
     from splitbrain.results.prune import Retention
 
     size = arguments["keep_size"]

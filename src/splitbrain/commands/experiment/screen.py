@@ -11,7 +11,7 @@ import click
 from splitbrain.campaigns.drill.plan import Plan
 from splitbrain.campaigns.experiment.execution import plan_of, setting_words
 from splitbrain.campaigns.experiment.form import Experiment
-from splitbrain.commands.drill.screen import Screen as DrillScreen
+from splitbrain.commands.drill.words import Screen as DrillScreen
 from splitbrain.commands.drill.words import plan_text, seeds_text
 from splitbrain.commands.output import aligned
 from splitbrain.results.drill.cases import symbol
