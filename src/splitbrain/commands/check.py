@@ -1,8 +1,8 @@
-"""Judges the paths of ``splitbrain check``, and reports on them in their order.
+"""``splitbrain check``: checks run directories and history files, and prints a verdict for each.
 
-This process judges them alone at first, as most checks take less than a second, and starting a
-process takes a fifth of one.  After a second of processor time, the other paths go to one process for
-each core.
+This process checks the paths alone at first, because most checks take less than a second and starting
+a process takes a fifth of a second.  After one second of CPU time, the remaining paths go to one worker
+process per core.  The verdicts are printed in the order of the paths.
 """
 
 from __future__ import annotations
@@ -14,23 +14,202 @@ import time
 from collections.abc import Iterator, Sequence
 from functools import cache
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
+import click
 import msgspec
 
 from splitbrain.checkers.verdict import VALID
-from splitbrain.commands.output import checked_row, error_row, explain
-from splitbrain.errors import HostError
-from splitbrain.runner import catalog as catalogs
-from splitbrain.runner.catalog import Catalog
-from splitbrain.runner.check import check_path
+from splitbrain.commands.flags import (
+    JSON,
+    LOAD,
+    POSITIVE,
+    NumberRange,
+)
+from splitbrain.commands.output import (
+    combined_row,
+    error_row,
+    explain,
+    leave,
+    result_row,
+    verdict_counts,
+)
+from splitbrain.errors import HostError, RequestError
 from splitbrain.runner.check_options import CheckOptions
-from splitbrain.runner.judge import EXIT_CODES
 
+if TYPE_CHECKING:
+    from splitbrain.runner.catalog import Catalog
+    from splitbrain.runner.check import Checked
+
+TALLY_ABOVE = 10
+"""If more paths are checked, a last line counts their verdicts."""
 _ALONE_S: Final = 1.0
 """Processor time after which other processes are started."""
 _OPEN_FILE_PREFIXES: Final = ("/dev/fd/", "/dev/std", "/proc/")
 """Such paths are open files of this process, such as the shell's ``<(command)``; others lack them."""
+
+
+@click.command("check")
+@click.argument("paths", nargs=-1, required=True, type=click.Path(path_type=Path))
+@click.option(
+    "--model",
+    help="register, cas-register, kv, multi-register, counter, fifo-queue, unordered-queue, "
+    "priority-queue, stack, sequential-set, mutex, lock, reentrant-lock, fenced-lock, semaphore; "
+    "set, set-full, bank, long-fork, total-queue, broadcast, g-set, g-counter, pn-counter, kafka, "
+    "unique-ids, echo, write-skew, snapshot-reads, monotonic, versioned; or a custom model from "
+    "--load.",
+)
+@click.option(
+    "--txn",
+    type=click.Choice(["list-append", "rw-register"]),
+    help="Check transactions by what clients observed.",
+)
+@click.option(
+    "--level",
+    help="The isolation level of transactions. Default: the run's level; for a file, "
+    "strict-serializable.",
+)
+@click.option(
+    "--versions",
+    metavar="process,realtime",
+    help="For rw-register: assume that no client goes back to an older version of a key than it "
+    "(process), or any client before (realtime), has observed.",
+)
+@click.option("--linearizable", is_flag=True, help="For set: a stale read is an anomaly.")
+@click.option(
+    "--accounts",
+    metavar="N|NAME,...",
+    help="For bank: the number of accounts (numbered from 0), or their names. Default: inferred.",
+)
+@click.option(
+    "--total",
+    "--total-amount",
+    type=int,
+    help="For bank: the sum of all balances. Default: inferred.",
+)
+@click.option(
+    "--negative-balances",
+    "--allow-negative-balances",
+    is_flag=True,
+    help="For bank: allow negative balances.",
+)
+@click.option(
+    "--group-size",
+    type=click.IntRange(min=2),
+    help="For long-fork: the number of keys in each read. Default: inferred.",
+)
+@click.option(
+    "--converge-seconds",
+    type=NumberRange(min=0.0, max=1e9),
+    help="For broadcast, g-set, g-counter and pn-counter: reads that begin this long after the last "
+    "add and the last fault are final. Default: the reads marked :final?, otherwise 10.",
+)
+@click.option(
+    "--promise",
+    type=click.Choice(["at-least-once", "exactly-once", "fifo"]),
+    help="For total-queue: what the queue guarantees. Default: at-least-once.",
+)
+@click.option("--initial", help="The initial value, as JSON.")
+@click.option(
+    "--nil-reads",
+    type=click.Choice(["value", "wildcard"]),
+    help="A read of nil: the value nil, or unknown.",
+)
+@click.option(
+    "--independent/--no-independent",
+    default=None,
+    help="Values of a file are [key value]. Default: as its reads suggest.",
+)
+@click.option(
+    "--format",
+    "format_",
+    default="auto",
+    show_default=True,
+    help="jsonl, edn, jepsen-log, etcd-log, kv-text or plume.",
+)
+@click.option(
+    "--engine",
+    default="auto",
+    show_default=True,
+    help="auto, zones, distinct, jit, wgl or reference.",
+)
+@click.option(
+    "--budget-seconds",
+    type=POSITIVE,
+    help="Wall time for each path, including reading. Default: 60, or the run's check-seconds.",
+)
+@click.option(
+    "--budget-mb",
+    type=POSITIVE,
+    default=2048.0,
+    show_default=True,
+    help="Memory of each process.",
+)
+@click.option(
+    "--order",
+    metavar="FIELD",
+    help="What tells the order of operations, such as revision: a field of ext, or of a map as value.",
+)
+@click.option("--witness", is_flag=True, help="If linearizable: print an order that fits.")
+@click.option(
+    "--report", type=click.Path(path_type=Path, dir_okay=False), help="Write a report."
+)
+@LOAD
+@JSON
+def command(
+    paths: tuple[Path, ...], as_json: bool, load: tuple[str, ...], **arguments: Any
+) -> None:
+    """Check run directories, Jepsen and Maelstrom store directories, or history files.
+
+    A run is checked with its own settings. A file, which may be compressed with gzip, needs --model
+    or --txn unless its format or its store directory determines the model.
+    """
+    start_s = time.monotonic()
+    from splitbrain.runner.judge import worst_exit
+
+    if arguments["report"] is not None and len(paths) > 1:
+        raise RequestError("--report writes one report: check one path at a time with it")
+    if arguments["txn"] is not None and arguments["model"] is not None:
+        raise RequestError(
+            "--txn and --model both say what the history is of: give one of them"
+        )
+    txn, initial = arguments.pop("txn"), _json_value(arguments["initial"])
+    arguments |= {
+        "model": txn or arguments["model"],
+        "format": arguments.pop("format_"),
+        "initial": initial,
+        "initial_is_nil": initial is None and arguments["initial"] is not None,
+    }
+    options = CheckOptions(**arguments)
+    request = Request(options=options, load=load, as_json=as_json)
+    reports = []
+    for path_report in check_paths(paths, request, start_s):
+        reports.append(path_report)
+        for note in path_report.notes:
+            click.echo(note, err=True)
+        for line in path_report.lines:
+            click.echo(line)
+    if as_json:
+        rows = [path_report.row for path_report in reports]
+        click.echo(json.dumps(rows[0] if len(rows) == 1 else combined_row(rows)))
+    elif len(paths) > TALLY_ABOVE:
+        verdicts = verdict_counts(path_report.verdict for path_report in reports)
+        click.echo(f"{len(paths)} paths: {verdicts}")
+    leave(worst_exit([path_report.exit_code for path_report in reports]))
+
+
+def _json_value(text: str | None) -> Any:
+    from splitbrain.env.nesting import NestedTooDeeply, check_json_depth
+
+    if text is None:
+        return None
+    try:
+        check_json_depth(text)
+        return json.loads(text)
+    except NestedTooDeeply as error:
+        raise RequestError(f"--initial: {error}") from None
+    except ValueError:
+        return text
 
 
 class Request(msgspec.Struct, frozen=True, kw_only=True):
@@ -89,6 +268,9 @@ def check_paths(
 
 
 def _judge(path: Path, request: Request, start_s: float | None) -> PathReport:
+    from splitbrain.runner.check import check_path
+    from splitbrain.runner.judge import EXIT_CODES
+
     checked = check_path(path, request.options, _catalog(request.load), began=start_s)
     lines = [] if request.as_json else [f"{checked.path}: {checked.sentence}"]
     if request.options.witness and checked.result.verdict == VALID and not request.as_json:
@@ -104,6 +286,23 @@ def _judge(path: Path, request: Request, start_s: float | None) -> PathReport:
         notes=[f"note: {note}" for note in checked.notes],
         row=checked_row(checked) if request.as_json else {},
     )
+
+
+def checked_row(checked: Checked) -> dict[str, Any]:
+    """The JSON object of one checked path."""
+    row = result_row(
+        checked.result,
+        checked.sentence,
+        checked.operations,
+        run=None if checked.spec is None else str(checked.path),
+        seed=None if checked.spec is None else checked.spec.seed,
+        seconds=checked.seconds,
+    )
+    checks = {"notes": list(checked.notes), "undecided": list(checked.result.undecided)}
+    stats = checked.result.stats
+    # Only files have these at the top; for a run they are in the stats of its checkers.
+    checks |= {name: stats[name] for name in ("witness", "missing_writes") if name in stats}
+    return {"path": str(checked.path), **row, **checks}
 
 
 def _judge_or_explain(path: Path, request: Request, start_s: float | None = None) -> PathReport:
@@ -125,6 +324,8 @@ def _error_report(path: Path, error: BaseException) -> PathReport:
 
 @cache
 def _catalog(load: tuple[str, ...]) -> Catalog:
+    from splitbrain.runner import catalog as catalogs
+
     return catalogs.load(load, catalogs.builtin())
 
 

@@ -1,4 +1,4 @@
-"""The command ``compare``: its options, and what it prints."""
+"""``splitbrain compare``: shows how two runs differ."""
 
 from __future__ import annotations
 
@@ -9,7 +9,8 @@ import click
 import msgspec
 
 from splitbrain.checkers.verdict import UNKNOWN, worst
-from splitbrain.commands.output import JSON, aligned, leave
+from splitbrain.commands.flags import JSON
+from splitbrain.commands.output import aligned, leave
 
 if TYPE_CHECKING:
     from splitbrain.results.compare import Comparison
@@ -17,14 +18,14 @@ if TYPE_CHECKING:
 RUN = click.Path(path_type=Path)
 
 
-@click.command()
+@click.command("compare")
 @click.argument("first", metavar="RUN", type=RUN)
 @click.argument("second", metavar="RUN", type=RUN)
 @click.option(
     "--html", type=click.Path(path_type=Path, dir_okay=False), help="Write a page with charts."
 )
 @JSON
-def compare(first: Path, second: Path, html: Path | None, as_json: bool) -> None:
+def command(first: Path, second: Path, html: Path | None, as_json: bool) -> None:
     """Show in what the second RUN differs from the first: settings, verdicts, latencies, outages.
 
     Each RUN is a run directory, or a file in it, such as its report.

@@ -1,4 +1,4 @@
-"""The command ``edge``: a proxy beside a device."""
+"""``splitbrain edge``: runs minitikv's proxy for a device with an unreliable link."""
 
 from __future__ import annotations
 
@@ -6,10 +6,10 @@ from pathlib import Path
 
 import click
 
-from splitbrain.commands.output import NumberRange
+from splitbrain.commands.flags import NumberRange
 
 
-@click.command()
+@click.command("edge")
 @click.option(
     "--pd",
     required=True,
@@ -47,7 +47,7 @@ from splitbrain.commands.output import NumberRange
 @click.option("--ca", default="", help="Of a cluster that speaks TLS: its `ca-path`.")
 @click.option("--cert", default="", help="Likewise, the certificate of this client.")
 @click.option("--key", default="", help="Likewise, the private key of that certificate.")
-def edge(
+def command(
     pd: str,
     directory: Path,
     port: int,

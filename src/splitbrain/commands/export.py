@@ -1,4 +1,4 @@
-"""The command ``export``: its options, and what it prints."""
+"""``splitbrain export``: converts a history to EDN or JSON lines."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from pathlib import Path
 import click
 
 
-@click.command()
+@click.command("export")
 @click.argument("path", metavar="RUN|FILE", type=click.Path(path_type=Path))
 @click.option(
     "--format",
@@ -38,7 +38,7 @@ import click
 @click.option(
     "--all", "whole", is_flag=True, help="Keep the harness's own operations in EDN, too."
 )
-def export(
+def command(
     path: Path,
     format_: str,
     output: Path | None,
@@ -48,9 +48,9 @@ def export(
     whole: bool,
 ) -> None:
     """Write the history of RUN or FILE as EDN or JSON lines."""
-    from splitbrain.results.export import export as write
+    from splitbrain.results.export import export
 
-    summary = write(
+    summary = export(
         path,
         output or sys.stdout,
         format=format_,

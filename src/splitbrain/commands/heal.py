@@ -1,10 +1,20 @@
-"""``splitbrain heal``: undo whatever killed runs have left on this machine."""
+"""``splitbrain heal``: undoes the faults that killed runs left on this machine."""
 
 from __future__ import annotations
 
-from splitbrain.substrates.heal import HealReport, heal
+import click
+
+from splitbrain.commands.output import (
+    leave,
+)
 
 
-def heal_all() -> HealReport:
-    """Undo, by the journals, what runs whose tool is dead have left; touch nothing else."""
-    return heal()
+@click.command("heal")
+def command() -> None:
+    """Undo what killed runs left on this machine; touches nothing else."""
+    from splitbrain.substrates.heal import heal
+
+    report = heal()
+    for line in report.lines():
+        click.echo(line)
+    leave(4 if report.left else 0)

@@ -1,8 +1,7 @@
-"""The commands ``hunt`` and ``selftest``: their options, and what they print."""
+"""``splitbrain hunt``: runs randomized tests, and prints the progress and the findings."""
 
 from __future__ import annotations
 
-import json
 import secrets
 import sys
 from collections.abc import Callable, Sequence
@@ -14,15 +13,19 @@ from typing import TYPE_CHECKING, Any
 import click
 import msgspec
 
-from splitbrain.commands.drill import JOBS
-from splitbrain.commands.output import (
+from splitbrain.commands.flags import (
+    JOBS,
     JSON,
     LOAD,
     POSITIVE,
+    SHRINK,
     STORE,
+    setting_option,
+)
+from splitbrain.commands.output import (
     LiveLine,
     leave,
-    setting_option,
+    size_text,
 )
 from splitbrain.contracts.settings import SETTINGS, duration_words
 from splitbrain.errors import HostError, RequestError
@@ -31,21 +34,12 @@ from splitbrain.results.text import plural
 if TYPE_CHECKING:
     from splitbrain.campaigns.hunt.execution import Figures, HuntResult, Request
     from splitbrain.campaigns.hunt.findings import Knowledge
-    from splitbrain.results.hunts import Finding, HuntOutput, PlaceCoverage, Shrunk, Trial
-    from splitbrain.runner.catalog import Catalog
+    from splitbrain.results.hunts import Finding, HuntOutput
 
-_DEFAULT_DIRECTORY = Path("store", "hunt")
 _EXCLUDED_SETTINGS = ("workload", "seed", "faults", "skip_unsupported", "operations", "load")
 """Settings that a hunt draws itself, or that are options of many commands."""
 _TEST_SETTINGS = tuple(
     setting for name, setting in SETTINGS.items() if name not in _EXCLUDED_SETTINGS
-)
-
-SHRINK = click.option(
-    "--shrink/--no-shrink",
-    default=True,
-    show_default=True,
-    help="Look for the smallest run that shows a finding.",
 )
 
 
@@ -61,7 +55,7 @@ def _test_settings(command: Callable[..., Any]) -> Callable[..., Any]:
     return command
 
 
-@click.command()
+@click.command("hunt")
 @click.argument("workloads", nargs=-1, metavar="[WORKLOAD ...]")
 @click.option(
     "--minutes",
@@ -88,7 +82,7 @@ def _test_settings(command: Callable[..., Any]) -> Callable[..., Any]:
 @STORE
 @LOAD
 @JSON
-def hunt(
+def command(
     workloads: tuple[str, ...],
     as_json: bool,
     dask: str | None,
@@ -180,123 +174,6 @@ def hunt(
     leave(worst_exit([outcome.exit_code, 4 if scheduler_lost else 0]))
 
 
-@click.command()
-@click.argument("bugs", nargs=-1, metavar="[BUG ...]")
-@click.option(
-    "--minutes",
-    type=POSITIVE,
-    default=10.0,
-    show_default=True,
-    help="Processor time for each bug, over all campaigns.",
-)
-@click.option("--seed", type=int, default=1, show_default=True, help="Seed of the hunts.")
-@click.option(
-    "--directory",
-    type=click.Path(path_type=Path, file_okay=False),
-    help="Of the campaign, which goes on where it ended. Default: selftest in the store.",
-)
-@SHRINK
-@JOBS
-@STORE
-@JSON
-def selftest(
-    bugs: tuple[str, ...],
-    as_json: bool,
-    jobs: int | None,
-    minutes: float,
-    seed: int,
-    shrink: bool,
-    directory: Path | None,
-    store: Path,
-) -> None:
-    """Hunt for each seeded bug of minitikv, knowing nothing but its name.
-
-    Exit code: 0 all were found; 1 one was missed; 3 the campaign was ended early.
-    """
-    from splitbrain.campaigns.drill.in_process import Stop
-    from splitbrain.campaigns.drill.jobs import jobs_here
-    from splitbrain.campaigns.drill.matrix import Catalogs
-    from splitbrain.campaigns.hunt.execution import Hunt
-    from splitbrain.campaigns.hunt.selftest import bugs_named, hunt_each, selftest_exit
-    from splitbrain.campaigns.hunt.target import Target
-    from splitbrain.campaigns.hunt.workers import LocalWorkers, why_slow
-    from splitbrain.results.hunts import SelftestOutput
-
-    catalogs = Catalogs()
-    bug_names = bugs_named(bugs, catalogs.of(()))
-    for reason in why_slow():
-        click.echo(f"note: {reason}", err=True)
-    screen = Trials(as_json=as_json)
-    with Stop() as stop, LocalWorkers(jobs or jobs_here()) as processes:
-
-        def hunt_for(bug: str, request: Request) -> HuntResult:
-            screen.live.restart()
-            return Hunt(
-                request,
-                world=Target((), {"bugs": (bug,)}, catalogs.of(())).world,
-                workers=processes,
-                reporter=screen,
-                catalogs=catalogs,
-                stopped=lambda: stop.is_requested,
-            ).run()
-
-        trials = hunt_each(
-            bug_names,
-            directory or store / "selftest",
-            limit_s=60 * minutes,
-            seed=seed,
-            shrink=shrink,
-            hunt=hunt_for,
-            report=screen.trial,
-        )
-    code = selftest_exit(trials)
-    if as_json:
-        click.echo(msgspec.json.encode(SelftestOutput(exit=code, bugs=trials)))
-    leave(code)
-
-
-def print_places(
-    rows: Sequence[tuple[str, ...]], directory: Path | None, catalog: Catalog, *, as_json: bool
-) -> None:
-    """``list places``: each with the number of runs that reached it, if there were hunts."""
-    from splitbrain.campaigns.hunt.campaign import coverage
-    from splitbrain.campaigns.hunt.records import Records
-
-    records = Records(directory or _DEFAULT_DIRECTORY)
-    if directory is not None and not records.file.exists():
-        raise RequestError(f"--directory {directory}: there is no {records.file.name} in it")
-    knowledge = records.read()
-    places = {place.name: place for place in coverage(knowledge, catalog)}
-    if as_json:
-        entries = [
-            {
-                "name": name,
-                "description": text,
-                "runs": places[name].runs if name in places else None,
-            }
-            for name, text in rows
-        ]
-        never_reached = [name for name, place in places.items() if place.is_missed]
-        click.echo(
-            json.dumps({"places": entries, "never_reached": never_reached if places else None})
-        )
-        return
-    width = max((len(name) for name, _ in rows), default=0)
-    for name, text in rows:
-        visits = f"{_visits_text(places.get(name)):>14}  " if places else ""
-        click.echo(f"{name:{width}}  {visits}{text}")
-    if places:
-        missed = ", ".join(name for name, place in places.items() if place.is_missed)
-        hunts = f"{plural(knowledge.runs, 'run')} of {records.directory}"
-        click.echo(f"\nnever reached in {hunts}: {missed or 'none'}")
-
-
-def _visits_text(place: PlaceCoverage | None) -> str:
-    if place is None or (place.prevented and not place.runs):
-        return ""
-    return plural(place.runs, "run") if place.runs else "never reached"
-
-
 class Screen:
     """Prints the progress and the findings of a hunt."""
 
@@ -345,37 +222,10 @@ class Screen:
             click.echo(msgspec.json.encode(hunt_output(request, outcome, places)))
 
 
-class Trials(Screen):
-    """Prints a line for each bug of a campaign."""
-
-    def finding(self, finding: Finding) -> None:
-        """Print nothing: the line of the trial contains the finding."""
-
-    def trial(self, trial: Trial) -> None:
-        self._print(trial_text(trial))
-
-
 def _effort_text(knowledge: Knowledge) -> str:
     return (
         f"{plural(knowledge.runs, 'run')} of {duration_words(knowledge.simulated_s)} in all, in "
         f"{duration_words(knowledge.processor_s)} of processor time"
-    )
-
-
-def trial_text(trial: Trial) -> str:
-    """The line for a bug's trial."""
-    text = f"{trial.status:6} {trial.bug:36} {duration_words(trial.processor_s):>11}"
-    if trial.finding is None:
-        return f"{text}  {plural(trial.runs, 'run')}"
-    small = trial.finding.small
-    size = "" if small is None else f"  {_size_text(small)}"
-    return f"{text}  {trial.finding.cause}{size}"
-
-
-def _size_text(small: Shrunk) -> str:
-    return (
-        f"{plural(small.faults, 'fault')}, {plural(small.nodes, 'node')}, "
-        f"{plural(small.operations, 'operation')}"
     )
 
 
@@ -423,7 +273,7 @@ def finding_text(finding: Finding) -> str:
         return f"\n{finding.cause}: its run no longer fails"
     lines = [f"\n{finding.cause}", finding.sentence]
     if finding.small is not None:
-        lines.append(f"shrunk  to {_size_text(finding.small)}")
+        lines.append(f"shrunk  to {size_text(finding.small)}")
     if finding.failed < finding.tried or finding.spec.substrate != "sim":
         lines.append(f"fails   in {finding.failed} of {plural(finding.tried, 'run')}")
     elif not finding.identical and finding.tried > 1:

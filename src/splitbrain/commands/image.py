@@ -1,4 +1,4 @@
-"""The command ``image``: its options, and what it prints."""
+"""``splitbrain image``: builds the container image in which nodes run."""
 
 from __future__ import annotations
 
@@ -9,17 +9,19 @@ from typing import TYPE_CHECKING
 import click
 import msgspec
 
+from splitbrain.commands.flags import JSON
+
 if TYPE_CHECKING:
     from splitbrain.substrates.docker.image.base import Step
     from splitbrain.substrates.docker.image.builder import Built
 
 
-@click.group()
-def image() -> None:
+@click.group("image")
+def command() -> None:
     """The image in which nodes run in containers."""
 
 
-@image.command()
+@command.command()
 @click.option(
     "--base", metavar="IMAGE", help="Base image. Default: python:3.11-slim, or one made here."
 )
@@ -37,7 +39,7 @@ def image() -> None:
 )
 @click.option("--operator", is_flag=True, help="Install the operator for Kubernetes, too.")
 @click.option("--no-cache", is_flag=True, help="Rebuild every layer.")
-@click.option("--json", "as_json", is_flag=True, help="One JSON object on stdout.")
+@JSON
 def build(
     base: str | None,
     packages: str,

@@ -1,4 +1,4 @@
-"""The command ``kubernetes``: prints the manifests that install the operator."""
+"""``splitbrain kubernetes``: prints the manifests that install minitikv's operator."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import click
 from splitbrain.errors import NotInstalled
 
 
-@click.command()
+@click.command("kubernetes")
 @click.option(
     "--image",
     required=True,
@@ -19,7 +19,7 @@ from splitbrain.errors import NotInstalled
     show_default=True,
     help="Where the operator runs, and whose clusters it looks after.",
 )
-def kubernetes(image: str, namespace: str) -> None:
+def command(image: str, namespace: str) -> None:
     """Print the manifests of the operator for Kubernetes, for kubectl apply -f -."""
     try:
         import yaml

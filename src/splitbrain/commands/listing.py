@@ -2,16 +2,26 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING
 
-from splitbrain import nemesis
-from splitbrain.campaigns.drill.matrix import shipped
-from splitbrain.cluster.failpoints import PD_POINTS, STORE_POINTS
+import click
+
+from splitbrain.commands.flags import (
+    JSON,
+    LOAD,
+)
 from splitbrain.contracts.settings import SETTINGS
-from splitbrain.contracts.system import Bug, System, with_defaults
-from splitbrain.env.places import Place
-from splitbrain.errors import UnknownName
-from splitbrain.runner.catalog import Catalog
+from splitbrain.errors import RequestError, UnknownName
+from splitbrain.results.text import plural
+
+if TYPE_CHECKING:
+    from splitbrain.contracts.system import Bug, System
+    from splitbrain.env.places import Place
+    from splitbrain.results.hunts import PlaceCoverage
+    from splitbrain.runner.catalog import Catalog
 
 KINDS = (
     "workloads",
@@ -32,10 +42,95 @@ KINDS = (
 FIELDS = ("name", "description")
 BUG_FIELDS = ("name", "id", "found", "anomalies", "command")
 """The columns of a listing."""
+_HUNT_DIRECTORY = Path("store", "hunt")
+
+
+@click.command("list")
+@click.argument("kind")
+@click.option(
+    "--directory",
+    type=click.Path(path_type=Path, file_okay=False),
+    help="For places: tell which the hunts of this directory reached. Default: store/hunt.",
+)
+@JSON
+@LOAD
+def command(kind: str, directory: Path | None, as_json: bool, load: tuple[str, ...]) -> None:
+    """List what there is of a KIND.
+
+    The kinds: workloads, nemeses, checkers, models, systems, substrates, bugs, options, failpoints,
+    places, moments, drills, experiments.
+    """
+    from splitbrain.runner import catalog as catalogs
+
+    catalog = catalogs.load(load, catalogs.builtin())
+    rows = listing(kind, catalog)
+    if kind == "places":
+        _print_places(rows, directory, catalog, as_json=as_json)
+        return
+    if directory is not None:
+        raise RequestError("--directory is for `list places`; leave it out")
+    if as_json:
+        fields = BUG_FIELDS if kind == "bugs" else FIELDS
+        click.echo(json.dumps({kind: [dict(zip(fields, row, strict=True)) for row in rows]}))
+        return
+    if kind == "bugs":
+        for name, short, share, anomalies, run in rows:
+            click.echo(f"{name} ({short}): {anomalies}; found with {share}\n    {run}")
+        return
+    width = max((len(row[0]) for row in rows), default=0)
+    for row in rows:
+        click.echo(f"{row[0]:{width}}  {row[1]}".rstrip())
+
+
+def _print_places(
+    rows: Sequence[tuple[str, ...]], directory: Path | None, catalog: Catalog, *, as_json: bool
+) -> None:
+    """``list places``: each with the number of runs that reached it, if there were hunts."""
+    from splitbrain.campaigns.hunt.campaign import coverage
+    from splitbrain.campaigns.hunt.records import Records
+
+    records = Records(directory or _HUNT_DIRECTORY)
+    if directory is not None and not records.file.exists():
+        raise RequestError(f"--directory {directory}: there is no {records.file.name} in it")
+    knowledge = records.read()
+    places = {place.name: place for place in coverage(knowledge, catalog)}
+    if as_json:
+        entries = [
+            {
+                "name": name,
+                "description": text,
+                "runs": places[name].runs if name in places else None,
+            }
+            for name, text in rows
+        ]
+        never_reached = [name for name, place in places.items() if place.is_missed]
+        click.echo(
+            json.dumps({"places": entries, "never_reached": never_reached if places else None})
+        )
+        return
+    width = max((len(name) for name, _ in rows), default=0)
+    for name, text in rows:
+        visits = f"{_visits_text(places.get(name)):>14}  " if places else ""
+        click.echo(f"{name:{width}}  {visits}{text}")
+    if places:
+        missed = ", ".join(name for name, place in places.items() if place.is_missed)
+        hunts = f"{plural(knowledge.runs, 'run')} of {records.directory}"
+        click.echo(f"\nnever reached in {hunts}: {missed or 'none'}")
+
+
+def _visits_text(place: PlaceCoverage | None) -> str:
+    if place is None or (place.prevented and not place.runs):
+        return ""
+    return plural(place.runs, "run") if place.runs else "never reached"
 
 
 def listing(kind: str, catalog: Catalog) -> Sequence[tuple[str, ...]]:
     """Rows of name and description, for bugs of ``BUG_FIELDS``."""
+    from splitbrain import nemesis
+    from splitbrain.campaigns.drill.matrix import shipped
+    from splitbrain.cluster.failpoints import PD_POINTS, STORE_POINTS
+    from splitbrain.contracts.system import with_defaults
+
     if kind not in KINDS:
         raise UnknownName("kind of list", kind, KINDS)
     if kind == "bugs":
@@ -77,6 +172,7 @@ def listing(kind: str, catalog: Catalog) -> Sequence[tuple[str, ...]]:
 def _description(place: Place) -> str:
     """The state, and why no run reaches it.
 
+    >>> from splitbrain.env.places import Place
     >>> _description(Place("toy-late", "it comes late", prevented="it is always first"))
     'it comes late (prevented: it is always first)'
     """

@@ -1,4 +1,4 @@
-"""The command ``mark``: its options, and what it prints."""
+"""``splitbrain mark``: records a fault that the user injects during a test."""
 
 from __future__ import annotations
 
@@ -7,16 +7,17 @@ from pathlib import Path
 
 import click
 
+from splitbrain.commands.flags import RUN
 from splitbrain.commands.output import leave
 from splitbrain.errors import RequestError
 
 
-@click.command()
-@click.argument("run", metavar="RUN", type=click.Path(path_type=Path))
+@click.command("mark")
+@RUN
 @click.argument("fault")
 @click.argument("command", nargs=-1, metavar="[-- COMMAND ...]")
 @click.option("--over", is_flag=True, help="The fault has ended.")
-def mark(run: Path, fault: str, command: tuple[str, ...], over: bool) -> None:
+def command(run: Path, fault: str, command: tuple[str, ...], over: bool) -> None:
     """Record a FAULT that you cause yourself, such as failover, in a running test.
 
     It lasts as long as COMMAND runs, or until you end it with --over.

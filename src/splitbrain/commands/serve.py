@@ -1,4 +1,4 @@
-"""The command ``serve``: shows the runs, drills, experiments and hunts of a store in the browser."""
+"""``splitbrain serve``: shows the results directory in a browser."""
 
 from __future__ import annotations
 
@@ -7,13 +7,13 @@ from typing import TYPE_CHECKING
 
 import click
 
-from splitbrain.commands.output import STORE
+from splitbrain.commands.flags import STORE
 
 if TYPE_CHECKING:
     from splitbrain.results.serve.server import ServerAddress
 
 
-@click.command()
+@click.command("serve")
 @STORE
 @click.option(
     "--host",
@@ -42,7 +42,7 @@ if TYPE_CHECKING:
     metavar="NAME",
     help="Another name by which browsers call this server, such as that of a proxy.",
 )
-def serve(
+def command(
     store: Path, host: str, port: int, token: str, allowed_hosts: tuple[str, ...]
 ) -> None:
     """Show the runs of a store in the browser, until Ctrl-C: search, compare, watch."""

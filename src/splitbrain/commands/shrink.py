@@ -1,4 +1,4 @@
-"""The commands ``shrink`` and ``replay``: their options, and what they print."""
+"""``splitbrain shrink``: searches for a smaller test that reproduces a run's anomaly."""
 
 from __future__ import annotations
 
@@ -9,27 +9,28 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 import click
-import msgspec
 
-from splitbrain.commands.output import (
+from splitbrain.commands.flags import (
     JSON,
     LOAD,
     POSITIVE,
+    RUN,
     STORE,
+)
+from splitbrain.commands.output import (
     LiveLine,
     leave,
     print_finished,
     run_row,
+    size_text,
 )
 from splitbrain.results.text import plural
 
 if TYPE_CHECKING:
     from splitbrain.results.hunts import Shrunk
 
-RUN = click.argument("run", metavar="RUN", type=click.Path(path_type=Path))
 
-
-@click.command()
+@click.command("shrink")
 @RUN
 @click.option(
     "--minutes",
@@ -48,7 +49,7 @@ RUN = click.argument("run", metavar="RUN", type=click.Path(path_type=Path))
 @STORE
 @LOAD
 @JSON
-def shrink(
+def command(
     run: Path, minutes: float, attempts: int, store: Path, load: tuple[str, ...], as_json: bool
 ) -> None:
     """Look for a smaller test that ends in the same anomaly as RUN.
@@ -60,7 +61,6 @@ def shrink(
     from splitbrain.campaigns.shrink.execution import shrink_run
 
     live = LiveLine(sys.stderr)
-
     start_s = time.monotonic()
 
     def progress(best: Shrunk | None) -> None:
@@ -92,48 +92,3 @@ def shrink(
             click.echo(f"fails   in {result.failed} of {plural(result.tried, 'run')}")
         click.echo(f"test    {result.test}")
     leave(0 if result.failed else 4)
-
-
-def size_text(shrunk: Shrunk) -> str:
-    """The numbers of faults, nodes and operations of a shrunk test."""
-    parts = (
-        plural(shrunk.faults, "fault"),
-        plural(shrunk.nodes, "node"),
-        plural(shrunk.operations, "operation"),
-    )
-    return ", ".join(parts)
-
-
-@click.command()
-@RUN
-@STORE
-@LOAD
-@JSON
-def replay(run: Path, store: Path, load: tuple[str, ...], as_json: bool) -> None:
-    """Repeat RUN, and compare.
-
-    A simulated run must give the same history, byte for byte, or the first other event is shown.
-    On real nodes the same faults and operations come again, and the verdicts are compared.
-
-    Exit code: 0 the same; 1 different.
-    """
-    from splitbrain.campaigns.replay import replay as repeat
-    from splitbrain.campaigns.replay import stored_catalog
-
-    replayed = repeat(run, stored_catalog(run, load), store)
-    if as_json:
-        click.echo(msgspec.json.encode(replayed.output))
-        leave(0 if replayed.outcome == "same" else 1)
-    difference = replayed.difference
-    if replayed.finished is not None:
-        print_finished(replayed.finished)
-        click.echo(f"before  {replayed.before}\nnow     {replayed.now}")
-    elif difference is None:
-        more = f" ({replayed.partial})" if replayed.partial else ""
-        click.echo(f"the same history: {plural(replayed.events, 'event')}, byte for byte{more}")
-    else:
-        click.echo(f"event {difference.index} differs; all before it are the same")
-        click.echo(f"stored  {difference.stored or 'no further event'}")
-        click.echo(f"now     {difference.repeated or 'no further event'}")
-        click.echo(f"why     {difference.why}")
-    leave(0 if replayed.outcome == "same" else 1)

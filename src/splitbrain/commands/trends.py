@@ -1,4 +1,4 @@
-"""``splitbrain trends``: the runs of one workload, drill or experiment, grouped by their settings."""
+"""``splitbrain trends``: shows how the verdicts and figures of a workload or drill have changed."""
 
 from __future__ import annotations
 
@@ -8,52 +8,25 @@ from typing import TYPE_CHECKING
 import click
 import msgspec
 
-from splitbrain.commands.output import JSON, STORE
-from splitbrain.errors import RequestError
-from splitbrain.results.store_index import StoreIndex
-from splitbrain.results.trends.series import Series, series_of
-
-_KINDS = ("run", "drill", "experiment")
-_NAMES_MAX = 20
-
-
-def find_series(store: Path, name: str, *, system: str = "") -> list[Series]:
-    """The series of a workload, a drill or an experiment, that with the newest run first.
-
-    Raises:
-        RequestError: the store has no runs of that name.
-    """
-    if not store.is_dir():
-        raise RequestError(f"{store}: there is no such store; name it with --store DIR")
-    index = StoreIndex(store)
-    index.refresh()
-    entries = [
-        entry for kind in _KINDS for entry in index.series(kind=kind, name=name, system=system)
-    ]
-    series = series_of(entries)
-    if series:
-        return series
-    if entries:
-        raise RequestError(f"{store}: no run of {name!r} has ended yet")
-    latest = index.search(size=1000).entries
-    names = list(dict.fromkeys(entry.name for entry in latest if entry.kind in _KINDS))
-    choices = ", ".join(filter(None, names[:_NAMES_MAX])) or "nothing"
-    on_system = f" on {system}" if system else ""
-    raise RequestError(f"{store} has no runs of {name!r}{on_system}; it has {choices}")
-
+from splitbrain.commands.flags import (
+    JSON,
+    STORE,
+)
+from splitbrain.results.text import plural, visible
 
 if TYPE_CHECKING:
     from splitbrain.results.trends.series import Series
 
 
-@click.command()
+@click.command("trends")
 @click.argument("name", metavar="WORKLOAD|DRILL")
 @click.option("--system", default="", help="Only runs on this system.")
 @STORE
 @JSON
-def trends(name: str, system: str, store: Path, as_json: bool) -> None:
+def command(name: str, system: str, store: Path, as_json: bool) -> None:
     """Show since when runs of a name are bad, by which commit, and which figures moved."""
-    from splitbrain.results.trends.text import trends_output
+    from splitbrain.results.trends.lookup import find_series
+    from splitbrain.results.trends.output import trends_output
 
     all_series = find_series(store, name, system=system)
     if as_json:
@@ -63,8 +36,7 @@ def trends(name: str, system: str, store: Path, as_json: bool) -> None:
 
 
 def _series_text(series: Series, store: Path) -> str:
-    from splitbrain.results.text import plural, visible
-    from splitbrain.results.trends import text as words
+    from splitbrain.results.trends import words
 
     latest = series.latest
     figures = [

@@ -1,4 +1,4 @@
-"""The command ``up``: its options, and how the cluster's status is displayed."""
+"""``splitbrain up``: starts a minitikv cluster, and displays its status."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ import click
 import msgspec
 from click.core import ParameterSource
 
-from splitbrain.commands.output import NumberRange
+from splitbrain.commands.flags import NumberRange
 
 if TYPE_CHECKING:
     from rich.live import Live
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 _LOG_INTERVAL_S = 10.0
 
 
-@click.command()
+@click.command("up")
 @click.option(
     "--mode",
     type=click.Choice(["txn", "raw"]),
@@ -117,7 +117,7 @@ _LOG_INTERVAL_S = 10.0
     is_flag=True,
     help="One JSON object on stdout, once the cluster serves.",
 )
-def up(mode: str, stores: int, pds: str, pd: str, as_json: bool, **arguments: Any) -> None:
+def command(mode: str, stores: int, pds: str, pd: str, as_json: bool, **arguments: Any) -> None:
     """Start a minitikv for your own client, until Ctrl-C; prints the addresses of PD."""
     from splitbrain.cluster.frontends.serving import PASSWORD, ServerOptions
     from splitbrain.systems.minitikv.up.cluster import Form, Shape, bring_up

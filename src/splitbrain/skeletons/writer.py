@@ -1,4 +1,4 @@
-"""``splitbrain new system``: writes a plug-in for a system, and a test of it, both ready to run."""
+"""Fills in the templates of this package: a plugin for a new system, and a test of it."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ import importlib.util
 import keyword
 from pathlib import Path
 
-import click
 import msgspec
 from jinja2 import Environment, PackageLoader, StrictUndefined
 
@@ -115,34 +114,3 @@ def _check_free(name: str, written: Written, catalog: Catalog) -> None:
             f"name {name!r}: {name}.py would hide the Python module {name}; choose another name, "
             f"such as my_{name}"
         )
-
-
-@click.group()
-def new() -> None:
-    """Create files to start from."""
-
-
-@new.command()
-@click.argument("name")
-@click.option(
-    "--endpoints",
-    is_flag=True,
-    help="The system runs already. Default: the test starts its nodes.",
-)
-@click.option(
-    "--sql", is_flag=True, help="The system speaks SQL. Default: it has keys and values."
-)
-def system(name: str, endpoints: bool, sql: bool) -> None:
-    """Write NAME.py, which starts your system and talks to it, and a test of it.
-
-    Both work at once, with a small server that comes with splitbrain; put yours in its place.
-    """
-    from splitbrain.runner import catalog as catalogs
-
-    files = write_system(name, Path(), catalogs.builtin(), endpoints=endpoints, sql=sql)
-    width = len(str(files.test))
-    click.echo(f"{files.plugin!s:{width}}  your system: put yours in where it says REPLACE")
-    click.echo(f"{files.test}  its test: pytest {files.test}")
-    click.echo(
-        f"\nTry it as it is, on a small server that comes with splitbrain:\n\n{files.first}"
-    )

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from splitbrain.campaigns.drill.execution import DrillResult
-from splitbrain.commands.drill.words import plain_table, print_table, summary
+from splitbrain.commands.drill import plain_table, print_table, summary
 from splitbrain.results.drill.record import DrillRecord, RunRecord, ScenarioRecord
 
 FIGURES = {"lost": 0.0, "recovery_s": 1.25, "outage_s": 12.5, "availability": 0.875}

@@ -1,0 +1,386 @@
+"""``splitbrain drill``: runs the scenarios of a file, and prints their progress and results.
+
+On a terminal, a live line shows the current run and the results are a colored table.  Elsewhere, each
+run gets one plain line.  With ``--json``, stdout has only one JSON object, and the lines go to stderr.
+"""
+
+from __future__ import annotations
+
+import json
+import sys
+from collections import Counter
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, NoReturn
+
+import click
+import msgspec
+
+from splitbrain.campaigns.drill.execution import DrillResult
+from splitbrain.campaigns.drill.plan import Plan, Turn
+from splitbrain.campaigns.drill.runner import RunReport
+from splitbrain.commands.flags import (
+    DRY_RUN,
+    FILE,
+    JOBS,
+    JSON,
+    STORE,
+    retention_of,
+    retention_options,
+)
+from splitbrain.commands.output import LiveLine, aligned, error_row, leave, pruned_text
+from splitbrain.contracts.durations import duration_s, shard_of
+from splitbrain.contracts.settings import duration_words
+from splitbrain.results.drill.record import ScenarioRecord
+
+if TYPE_CHECKING:
+    from splitbrain.campaigns.drill.execution import DrillResult
+    from splitbrain.campaigns.drill.plan import Plan, Turn
+    from splitbrain.campaigns.drill.runner import RunReport
+    from splitbrain.results.drill.record import ScenarioRecord
+
+_COLUMNS = ("status", "scenario", "expect", "runs", "lost", "recovery", "outage", "available")
+_STYLES = {"passed": "green", "failed": "bold red", "error": "red", "unknown": "yellow"}
+
+
+@click.command("drill")
+@click.argument("file", metavar="FILE.toml", type=FILE)
+@click.option(
+    "--deadline",
+    metavar="DURATION",
+    help="Time limit for the whole drill: 20m, 90s, 1h30m, 1200.",
+)
+@click.option("--shard", metavar="I/N", help="Run the I-th of N parts of the scenarios.")
+@click.option(
+    "--unknown",
+    type=click.Choice(["fail", "warn"]),
+    default="fail",
+    show_default=True,
+    help="Whether unknown verdicts, and runs that the deadline cut, fail the drill (exit 3).",
+)
+@click.option(
+    "--missing",
+    type=click.Choice(["skip", "fail"]),
+    default="skip",
+    show_default=True,
+    help="Scenarios whose system is not installed: skip them, or fail at once (exit 4).",
+)
+@click.option(
+    "--archive",
+    type=FILE,
+    help="Put the runs that were not as expected into one .tar.gz or .zip.",
+)
+@click.option("--seeds", type=FILE, help="Failing seeds (default: seeds.toml beside FILE).")
+@JOBS
+@retention_options
+@DRY_RUN
+@STORE
+@JSON
+def command(
+    file: Path, as_json: bool, dry_run: bool, jobs: int | None, **arguments: Any
+) -> None:
+    """Run the scenarios of FILE.toml with their seeds, and report which were as expected.
+
+    Some drills come with splitbrain, and are found by name from any directory: splitbrain drill
+    smoke.toml.  splitbrain list drills describes them.
+
+    Exit code: 0 all as expected; 1 one was not; 4 one could not be run; 2 the file is malformed;
+    3 one was left undecided.
+    """
+    from splitbrain.campaigns.drill.execution import Request, perform, prepare
+    from splitbrain.campaigns.drill.form import MalformedDrill
+    from splitbrain.campaigns.drill.jobs import jobs_here
+    from splitbrain.campaigns.drill.matrix import Catalogs
+
+    request = Request(
+        file=file,
+        store=arguments["store"],
+        shard=shard_of(arguments["shard"]) if arguments["shard"] else (1, 1),
+        deadline_s=duration_s(arguments["deadline"]) if arguments["deadline"] else None,
+        unknown_fails=arguments["unknown"] == "fail",
+        missing_fails=arguments["missing"] == "fail",
+        archive=arguments["archive"],
+        seeds=arguments["seeds"],
+        keep=retention_of(arguments),
+        jobs=jobs or jobs_here(),
+    )
+    catalogs = Catalogs()
+    try:
+        plan, notes = prepare(request, catalogs)
+    except MalformedDrill as error:
+        refuse(error, as_json=as_json)
+    for line in notes:
+        click.echo(f"note: {line}", err=True)
+    if dry_run:
+        print_plan(plan, as_json=as_json, jobs=request.jobs)
+        return
+    screen = Screen(plan, as_json=as_json, jobs=request.jobs)
+    screen.begin()
+    outcome = perform(plan, request, catalogs, screen)
+    screen.end(outcome)
+    leave(outcome.exit_code)
+
+
+def refuse(error: Any, *, as_json: bool) -> NoReturn:
+    """Print each mistake in a drill's file on a line of its own, and end the command."""
+    for line in error.lines:
+        click.echo(f"splitbrain: {line}", err=True)
+    if as_json:
+        problems = [msgspec.to_builtins(problem) for problem in error.problems]
+        click.echo(json.dumps({**error_row(str(error)), "problems": problems}))
+    leave(error.exit_code)
+
+
+# --- the plan -----------------------------------------------------------------------------------
+
+
+def print_plan(plan: Plan, *, as_json: bool, jobs: int = 1) -> None:
+    rows = plan_rows(plan)
+    if as_json:
+        seconds = round(plan.wall_s(jobs))
+        click.echo(json.dumps({"name": plan.drill.name, "seconds": seconds, "scenarios": rows}))
+        return
+    click.echo(plan_text(plan, jobs))
+    width = max((len(row["name"]) for row in rows), default=0)
+    for row in rows:
+        repeated_text = (
+            f", first {', '.join(map(str, row['repeated']))} again" if row["repeated"] else ""
+        )
+        if row["missing"]:
+            click.echo(
+                f"line {row['line']:3}  {row['name']:{width}}  skipped: {row['missing']}"
+            )
+            continue
+        click.echo(
+            f"line {row['line']:3}  {row['name']:{width}}  {row['workload']} on {row['on']}, faults: "
+            f"{', '.join(row['nemesis']) or 'none'}, expect {row['expect']}, seeds "
+            f"{seeds_text(row['seeds'])}{repeated_text}, about {duration_words(row['seconds'])}"
+        )
+
+
+def plan_text(
+    plan: Plan, jobs: int = 1, *, noun: str = "drill", parts: str = "scenarios"
+) -> str:
+    shard = f" (shard {plan.shard})" if plan.shard else ""
+    return (
+        f"{noun} {plan.drill.name}{shard}: {len(plan.members)} {parts}, {len(plan.turns)} runs, "
+        f"about {duration_words(plan.wall_s(jobs))}"
+    )
+
+
+def plan_rows(plan: Plan) -> list[dict[str, Any]]:
+    """The scenarios of a plan as JSON objects."""
+    from splitbrain.campaigns.drill.plan import estimate_s
+
+    rows: list[dict[str, Any]] = []
+    turns_by_scenario: dict[int, list[Turn]] = {index: [] for index in sorted(plan.members)}
+    for turn in plan.turns:
+        turns_by_scenario[turn.scenario].append(turn)
+    for index, turns in turns_by_scenario.items():
+        scenario = plan.drill.scenarios[index]
+        rows.append(
+            {
+                "line": scenario.line,
+                "name": scenario.name,
+                "workload": scenario.spec.workload,
+                "on": scenario.spec.substrate,
+                "nemesis": list(scenario.faults),
+                "bugs": list(scenario.spec.bugs),
+                "expect": scenario.expect,
+                "seeds": [turn.seed for turn in turns if not turn.repeated],
+                "repeated": [turn.seed for turn in turns if turn.repeated],
+                "seconds": round(estimate_s(scenario.spec) * len(turns), 1),
+                "missing": scenario.missing,
+            }
+        )
+    return rows
+
+
+def seeds_text(seeds: list[int]) -> str:
+    """Seeds as text; three or more successive ones are shortened to a range.
+
+    >>> seeds_text([1, 2, 3, 7, 9, 10]), seeds_text([])
+    ('1..3, 7, 9, 10', 'none')
+    """
+    ranges: list[list[int]] = []
+    for seed in seeds:
+        if ranges and ranges[-1][-1] + 1 == seed:
+            ranges[-1].append(seed)
+        else:
+            ranges.append([seed])
+    texts = [
+        f"{block[0]}..{block[-1]}" if len(block) > 2 else ", ".join(map(str, block))
+        for block in ranges
+    ]
+    return ", ".join(texts) or "none"
+
+
+# --- progress and results -----------------------------------------------------------------------
+
+
+class Screen:
+    """Prints the progress and the results of a drill."""
+
+    def __init__(self, plan: Plan, *, as_json: bool, jobs: int = 1) -> None:
+        self._plan = plan
+        self._jobs = jobs
+        self._json = as_json
+        self._live = LiveLine(sys.stderr)
+        self._is_live = sys.stderr.isatty() and not as_json
+        self._width = max((len(scenario.name) for scenario in plan.drill.scenarios), default=0)
+
+    def begin(self) -> None:
+        """Print the plan of the drill."""
+        self._print(plan_text(self._plan, self._jobs))
+        for scenario in self._plan.missing:
+            self._print(f"     skipped {scenario.name:{self._width}}  {scenario.missing}")
+
+    def _print(self, text: str) -> None:
+        self._live.clear()
+        click.echo(text, err=self._json)
+
+    def progress(self) -> Any:
+        """The callback for the progress of the next run: a live line on a terminal, else None."""
+        if not self._is_live:
+            return None
+        self._live.restart()
+        return self._live
+
+    def complain(self, text: str) -> None:
+        """Print an error that does not end the drill."""
+        self._live.clear()
+        click.echo(f"splitbrain: {text}", err=True)
+
+    def report(self, report: RunReport) -> None:
+        """Print the result of a run."""
+        run, scenario = report.run, report.scenario
+        again = ", again" if run.repeated else ""
+        # If some seeds may miss the bug, a run that misses it has not failed.
+        has_missed = report.status == "failed" and scenario.seeds_needed is not None
+        status = "missed" if has_missed else report.status
+        self._print(
+            f"{report.number:4}/{report.total} {status:7} {scenario.name:{self._width}}  "
+            f"seed {run.seed}{again}: {run.verdict}, {duration_words(run.seconds)}"
+        )
+        if report.status == "passed" or has_missed:
+            return
+        lines = list(run.missed)
+        if run.verdict != scenario.expect:
+            lines.insert(0, f"expected {scenario.expect}: {run.sentence}")
+        lines += [f"run    {run.directory}"] if run.directory else []
+        lines += [f"again  {run.again}"] if run.again else []
+        self._print("\n".join(f"          {line}" for line in lines))
+
+    def end(self, outcome: DrillResult) -> None:
+        """Print the results of the whole drill."""
+        if self._json:
+            click.echo(json.dumps(drill_row(outcome)))
+        elif sys.stdout.isatty():
+            print_table(outcome)
+        else:
+            click.echo(plain_table(outcome))
+        self._print(summary(outcome))
+        for line in outcome.pruned.left if outcome.pruned is not None else ():
+            click.echo(f"note: {line}", err=True)
+
+
+def _table_rows(outcome: DrillResult) -> list[tuple[str, ...]]:
+    rows: list[tuple[str, ...]] = []
+    for scenario in outcome.record.scenarios:
+        counts = Counter(run.verdict for run in scenario.runs)
+        runs = ", ".join(f"{count} {verdict}" for verdict, count in counts.most_common())
+        rows.append(
+            (
+                scenario.status,
+                scenario.name,
+                scenario.expect,
+                (runs or "none") + (f" ({scenario.why})" if scenario.why else ""),
+                _figure(scenario, "lost", ""),
+                _figure(scenario, "recovery_s", " s"),
+                _figure(scenario, "outage_s", " s"),
+                _figure(scenario, "availability", ""),
+            )
+        )
+    return rows
+
+
+def _figure(scenario: ScenarioRecord, name: str, unit: str) -> str:
+    values = [run.figures[name] for run in scenario.runs if name in run.figures]
+    if not values:
+        return "-"
+    if name == "availability":
+        return f"{min(values):.0%}"
+    return f"{max(values):g}{unit}"
+
+
+def plain_table(outcome: DrillResult) -> str:
+    """The scenarios as a table in plain text, for logs."""
+    return "\n" + aligned([_COLUMNS, *_table_rows(outcome)])
+
+
+def print_table(outcome: DrillResult) -> None:
+    """Print the same table on a terminal, with colours."""
+    from rich.box import SIMPLE
+    from rich.console import Console
+    from rich.table import Table
+    from rich.text import Text
+
+    table = Table(box=SIMPLE, pad_edge=False, padding=(0, 1, 0, 0))
+    for name in _COLUMNS:  # a name is never cut; the others are short
+        is_long = name in ("scenario", "runs")
+        table.add_column(
+            name, overflow="fold", no_wrap=not is_long, min_width=11 if is_long else None
+        )
+    for status, *cells in _table_rows(outcome):
+        table.add_row(Text(status, style=_STYLES.get(status, "")), *map(Text, cells))
+    Console().print(table)
+
+
+def summary(outcome: DrillResult) -> str:
+    """The last lines: counts, the paths of the pages, and the command that repeats the drill."""
+    from splitbrain.campaigns.drill.verdicts import ANOTHER_SHARD
+
+    record = outcome.record
+    counts = ", ".join(
+        f"{count} {status}" for status, count in record.counts().items() if count
+    )
+    lines = [
+        f"drill {record.name}: {counts} in {duration_words(outcome.seconds)}",
+        f"index    {Path(record.directory) / 'index.html'}",
+    ]
+    if outcome.archived is not None:
+        lines.append(f"archive  {outcome.archived} files")
+    if outcome.pruned is not None:
+        lines.append(f"pruned   {pruned_text(outcome.pruned)}")
+    undecided_count = sum(record.counts()[status] for status in ("unknown", "skipped")) - sum(
+        scenario.missing or scenario.why == ANOTHER_SHARD for scenario in record.scenarios
+    )
+    if undecided_count and not outcome.exit_code:
+        lines.append(
+            f"warning  {undecided_count} left undecided, which --unknown warn lets pass"
+        )
+    if outcome.exit_code:
+        lines.append(f"again    {record.command}")
+    return "\n".join(lines)
+
+
+def drill_row(outcome: DrillResult) -> dict[str, Any]:
+    """The JSON object of a drill: its record, the exit code, and counts."""
+    record = outcome.record
+    verdicts = Counter(run.verdict for scenario in record.scenarios for run in scenario.runs)
+    scenarios = [
+        {
+            **msgspec.structs.asdict(scenario),
+            "runs": [msgspec.structs.asdict(run) for run in scenario.runs],
+        }
+        for scenario in record.scenarios
+    ]
+    return {
+        **msgspec.structs.asdict(record),
+        "exit": outcome.exit_code,
+        "verdicts": {
+            verdict: verdicts[verdict] for verdict in ("valid", "invalid", "unknown", "error")
+        },
+        "counts": record.counts(),
+        "scenarios": scenarios,
+        "ci": msgspec.to_builtins(record.ci),
+    }

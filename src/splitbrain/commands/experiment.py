@@ -1,0 +1,177 @@
+"""``splitbrain experiment``: runs the arms of an experiment, and prints a table that compares them."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import click
+import msgspec
+
+from splitbrain.commands.drill import Screen as DrillScreen
+from splitbrain.commands.drill import plan_text, refuse, seeds_text
+from splitbrain.commands.flags import (
+    DRY_RUN,
+    FILE,
+    JOBS,
+    JSON,
+    STORE,
+)
+from splitbrain.commands.output import (
+    aligned,
+    leave,
+)
+from splitbrain.errors import RequestError
+
+if TYPE_CHECKING:
+    from splitbrain.campaigns.drill.plan import Plan
+    from splitbrain.campaigns.experiment.form import Experiment
+    from splitbrain.results.experiment.record import ExperimentRecord
+
+
+@click.command("experiment")
+@click.argument("files", metavar="FILE.toml...", type=FILE, nargs=-1)
+@click.option(
+    "--claims",
+    type=FILE,
+    help="Update the result of each claim in this Markdown file, and keep its other claims; "
+    "without FILE.toml: run all experiments that come with splitbrain.",
+)
+@JOBS
+@DRY_RUN
+@STORE
+@JSON
+def command(
+    files: tuple[Path, ...],
+    claims: Path | None,
+    jobs: int | None,
+    dry_run: bool,
+    store: Path,
+    as_json: bool,
+) -> None:
+    """Compare the arms of FILE.toml: one thing differs, seeds and faults are the same.
+
+    Some experiments come with splitbrain, and are found by name from any directory; splitbrain list
+    experiments describes them.
+
+    Exit code: 0 every history is as expected, whether or not the claim holds; 1 one is not; 4 one
+    could not be run; 2 the file is malformed; 3 one was left undecided.
+    """
+    from splitbrain.campaigns.drill.form import MalformedDrill
+    from splitbrain.campaigns.drill.jobs import jobs_here
+    from splitbrain.campaigns.drill.matrix import Catalogs, name_of, shipped
+    from splitbrain.campaigns.experiment.execution import perform, plan_of
+    from splitbrain.campaigns.experiment.form import read_experiment
+    from splitbrain.results.experiment.claims import read_claims, write_claims
+    from splitbrain.results.experiment.record import EXPERIMENTS
+    from splitbrain.runner.judge import worst_exit
+
+    shipped_names = tuple(shipped(EXPERIMENTS))
+    if claims is not None:
+        read_claims(claims)  # refuses a file without claims before anything runs
+        files = files or tuple(map(Path, shipped_names))
+    if not files:
+        raise RequestError(
+            f"no FILE.toml; these come with splitbrain: {', '.join(shipped_names)}"
+        )
+    jobs = jobs or jobs_here()
+    catalogs = Catalogs()
+    try:
+        experiments = [read_experiment(file, catalogs) for file in files]
+    except MalformedDrill as error:
+        refuse(error, as_json=as_json)
+    if dry_run:
+        for experiment in experiments if not as_json else ():
+            print_plan(experiment, jobs)
+        if as_json:
+            _print_json([plan_row(experiment, jobs) for experiment in experiments])
+        return
+    records = []
+    for experiment in experiments:
+        screen = Screen(plan_of(experiment), as_json=as_json, jobs=jobs)
+        screen.begin()
+        records.append(perform(experiment, store, catalogs, screen, jobs=jobs))
+        screen.close(records[-1])
+        if records[-1].interrupted:
+            break
+        if claims is not None:
+            file = name_of(experiment.given_path, EXPERIMENTS)
+            write_claims(claims, records[-1], file=file, shipped=shipped_names)
+    if as_json:
+        _print_json([msgspec.to_builtins(record) for record in records])
+    leave(worst_exit([record.exit for record in records]))
+
+
+def _print_json(rows: list[dict[str, Any]]) -> None:
+    """Print one JSON object, which contains the others if there are several experiments."""
+    click.echo(json.dumps(rows[0] if len(rows) == 1 else {"experiments": rows}))
+
+
+def plan_row(experiment: Experiment, jobs: int = 1) -> dict[str, Any]:
+    """The plan of an experiment as a JSON object."""
+    from splitbrain.campaigns.experiment.execution import plan_of
+
+    arms = zip(experiment.drill.scenarios, experiment.differs, strict=True)
+    return {
+        "name": experiment.drill.name,
+        "seconds": round(plan_of(experiment).wall_s(jobs)),
+        "seeds": experiment.seeds,
+        "arms": [{"name": arm.name, "differs": differs} for arm, differs in arms],
+    }
+
+
+def print_plan(experiment: Experiment, jobs: int = 1) -> None:
+    from splitbrain.campaigns.experiment.execution import plan_of, setting_words
+
+    click.echo(experiment_text(plan_of(experiment), jobs))
+    click.echo(
+        f"all arms: {setting_words(experiment)}; seeds {seeds_text(list(experiment.seeds))}"
+    )
+    arms = zip(experiment.drill.scenarios, experiment.differs, strict=True)
+    click.echo(aligned([(arm.name, differences_text(differs)) for arm, differs in arms]))
+
+
+def experiment_text(plan: Plan, jobs: int = 1) -> str:
+    return plan_text(plan, jobs, noun="experiment", parts="arms")
+
+
+def differences_text(differs: Mapping[str, str]) -> str:
+    """The settings in which an arm differs from the others.
+
+    >>> differences_text({"read-from": "follower"}), differences_text({})
+    ('read-from=follower', 'as it is by default')
+    """
+    return (
+        ", ".join(f"{name}={value}" for name, value in differs.items()) or "as it is by default"
+    )
+
+
+class Screen(DrillScreen):
+    """Prints the progress and the results of an experiment."""
+
+    def begin(self) -> None:
+        """Print the plan of the experiment."""
+        self._print(experiment_text(self._plan, self._jobs))
+
+    def close(self, record: ExperimentRecord) -> None:
+        """Print the results of the experiment."""
+        from splitbrain.results.experiment.outcome_text import headline, ranking_text
+
+        if not self._json:
+            click.echo(f"\n{table(record)}\n")
+        _, label, sentence = headline(record)
+        order = "" if record.judged is None else f"{ranking_text(record)}\n"
+        page = Path(record.directory) / "index.html"
+        self._print(f"{label.upper()}: {sentence}\n{order}page     {page}")
+
+
+def table(record: ExperimentRecord) -> str:
+    """A row for each figure and a column for each arm: the median, with minimum and maximum."""
+    from splitbrain.results.drill.cases import symbol
+    from splitbrain.results.experiment.outcome_text import figure_rows
+
+    rows = [("", *(arm.name for arm in record.arms))]
+    rows.append(("histories", *(f"{symbol(arm.status)} {arm.status}" for arm in record.arms)))
+    return aligned([*rows, *figure_rows(record)])

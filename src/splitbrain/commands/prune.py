@@ -1,0 +1,39 @@
+"""``splitbrain prune``: removes old runs and drills from the results directory."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Any
+
+import click
+
+from splitbrain.commands.flags import (
+    STORE,
+    retention_of,
+    retention_options,
+)
+from splitbrain.commands.output import (
+    pruned_text,
+)
+from splitbrain.errors import RequestError
+
+
+@click.command("prune")
+@retention_options
+@click.option("--dry-run", is_flag=True, help="Print what would be removed, and stop.")
+@STORE
+def command(store: Path, dry_run: bool, **arguments: Any) -> None:
+    """Remove old runs and drills; never the latest failure, unfinished runs or foreign files."""
+    from splitbrain.results.prune import prune
+
+    retention = retention_of(arguments)
+    if retention is None:
+        raise RequestError("say what to keep: --keep-runs, --keep-days or --keep-size")
+    now_s = datetime.now(UTC).timestamp()
+    pruned = prune(store, retention, now_s=now_s, dry_run=dry_run)
+    for entry in pruned.removed:
+        click.echo(f"{'would remove' if dry_run else 'removed'} {entry.path}")
+    click.echo(pruned_text(pruned, dry_run=dry_run))
+    for line in pruned.left:
+        click.echo(f"note: {line}", err=True)

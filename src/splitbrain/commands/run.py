@@ -1,0 +1,180 @@
+"""``splitbrain run``: runs one test, or the same test with several seeds."""
+
+from __future__ import annotations
+
+import json
+import sys
+from collections.abc import Callable, Iterable
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, NoReturn
+
+import click
+import msgspec
+
+from splitbrain.commands.flags import (
+    JSON,
+    LOAD,
+    STORE,
+    setting_option,
+)
+from splitbrain.commands.output import (
+    LiveLine,
+    combined_row,
+    error_row,
+    explain,
+    leave,
+    print_finished,
+    run_row,
+    verdict_counts,
+)
+from splitbrain.contracts.settings import SETTINGS
+from splitbrain.results.text import plural
+
+if TYPE_CHECKING:
+    from splitbrain.contracts.spec import TestSpec
+
+
+def _test_settings(command: Callable[..., Any]) -> Callable[..., Any]:
+    """All settings except the workload, which is an argument, and --load, which many commands have."""
+    for setting in reversed(list(SETTINGS.values())):
+        if setting.name not in ("workload", "load"):
+            command = setting_option(setting)(command)
+    return command
+
+
+@click.command("run")
+@click.argument("workload")
+@_test_settings
+@click.option(
+    "--test-count",
+    type=click.IntRange(min=1),
+    default=1,
+    show_default=True,
+    help="Number of runs, with successive seeds.",
+)
+@click.option(
+    "--dry-run",
+    is_flag=True,
+    help="Print what would be run (for containers, each command) and stop.",
+)
+@STORE
+@LOAD
+@JSON
+def command(
+    as_json: bool, store: Path, test_count: int, dry_run: bool, **settings: Any
+) -> None:
+    """Run WORKLOAD against a system while faults are injected, and judge what happened."""
+    from splitbrain.runner import catalog as catalogs
+    from splitbrain.runner.draws import with_draws
+    from splitbrain.runner.specify import faults_of, make_spec
+
+    catalog = catalogs.load(settings["load"], catalogs.builtin())
+    if dry_run:
+        catalog = catalogs.for_dry_run(catalog)
+    base_spec = make_spec(settings, catalog)
+    draws_faults = "all" in faults_of(settings["nemesis"])
+
+    def make_test(seed: int) -> Any:
+        spec = msgspec.structs.replace(base_spec, seed=seed)
+        return catalogs.resolve(with_draws(spec, catalog) if draws_faults else spec, catalog)
+
+    test = make_test(base_spec.seed)
+    if dry_run:
+        _print_dry_run(test, as_json=as_json)
+        return
+    if not as_json:
+        announce(test.spec, test.outside)
+    from splitbrain.runner.run import run_resolved
+
+    run_test = partial(
+        run_resolved,
+        catalog=catalog,
+        store=store,
+        own_process=True,
+        find_triggers=True,
+        stop_on_anomaly=settings["stop_on_anomaly"],
+    )
+    _run_all(test, make_test, test_count, run_test, as_json=as_json)
+
+
+def _print_dry_run(test: Any, *, as_json: bool) -> None:
+    """Print the commands that would be run, or the spec if the test runs no commands."""
+    from splitbrain.runner.dry_run import rehearse
+
+    lines = rehearse(test)
+    if as_json and lines is not None:
+        click.echo(json.dumps({"spec": msgspec.to_builtins(test.spec), "commands": lines}))
+    elif lines is None:
+        click.echo(msgspec.json.format(msgspec.json.encode(test.spec)).decode())
+    else:
+        click.echo("\n".join(lines))
+
+
+def announce(spec: TestSpec, outside_model: Iterable[str]) -> None:
+    """Print the settings of a test that is about to run."""
+    from splitbrain.results.left_out import left_out_lines
+
+    faults = ", ".join(spec.nemesis)
+    if spec.schedule:
+        faults += f"{' and ' if faults else ''}{len(spec.schedule)} scheduled"
+    sites = f" ({spec.topology})" if spec.topology else ""
+    bugs = f", seeded bug: {', '.join(spec.bugs)}" if spec.bugs else ""
+    click.echo(
+        f"{spec.workload} on {spec.substrate}: {plural(len(spec.nodes), 'node')}{sites}, "
+        f"{plural(spec.concurrency, 'worker')}, {spec.time_limit_s:g} s, "
+        f"faults: {faults or 'none'}{bugs}, seed {spec.seed}"
+    )
+    if outside_model:
+        names = ", ".join(sorted(outside_model))
+        click.echo(f"outside the fault model: {names}: invalid is expected")
+    for line in left_out_lines(spec):
+        click.echo(line)
+
+
+def _run_all(
+    first_test: Any, make_test: Any, count: int, run_test: Any, *, as_json: bool
+) -> NoReturn:
+    """Run the test with ``count`` successive seeds; an error in one run does not stop the others."""
+    from splitbrain.runner.judge import worst_exit
+    from splitbrain.runner.run import Abandoned
+
+    codes, rows = [], []
+    for seed in range(first_test.spec.seed, first_test.spec.seed + count):
+        live = LiveLine(sys.stderr)
+        progress = None if as_json else live
+        try:
+            test = first_test if seed == first_test.spec.seed else make_test(seed)
+            finished = run_test(test, progress=progress)
+        except (Exception, SystemExit) as error:
+            if count == 1:
+                raise
+            live.clear()
+            message, code = explain(error)
+            click.echo(f"splitbrain: seed {seed}: {message}", err=True)
+            codes.append(code)
+            rows.append(error_row(message, seed=seed))
+            if isinstance(error, Abandoned):
+                break
+            continue
+        live.clear()
+        codes.append(finished.exit_code)
+        rows.append(run_row(finished))
+        if not as_json:
+            print_finished(finished)
+        if finished.interrupted:
+            break
+    if as_json:
+        click.echo(json.dumps(rows[0] if count == 1 else combined_row(rows)))
+    elif count > 1:
+        click.echo(tally(rows, count))
+    leave(worst_exit(codes))
+
+
+def tally(rows: list[dict[str, Any]], run_count: int) -> str:
+    """The verdicts of several runs in one line.
+
+    >>> tally([{"verdict": "valid"}, {"verdict": "valid"}, {"verdict": "unknown"}], 4)
+    '3 of 4 runs: 2 valid, 1 unknown'
+    """
+    return f"{len(rows)} of {run_count} runs: {verdict_counts(row['verdict'] for row in rows)}"
