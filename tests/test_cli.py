@@ -5,6 +5,7 @@ from __future__ import annotations
 import io
 import json
 import os
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -374,3 +375,23 @@ def test_a_live_line_that_nobody_reads_does_not_end_the_test() -> None:
     live(progress(1.0, 1))
     live(progress(2.0, 1))
     live.clear()
+
+
+def test_help_imports_none_of_the_layers_that_do_the_work() -> None:
+    result = subprocess.run(
+        [sys.executable, "-v", "-m", "splitbrain", "--help"],
+        capture_output=True, text=True, check=True,
+    )  # fmt: skip
+    imported = set(re.findall(r"^import '([\w.]+)'", result.stderr, flags=re.MULTILINE))
+    assert "splitbrain.commands.hunt" in imported
+    layers = (
+        "campaigns",
+        "cluster",
+        "harness",
+        "nemesis",
+        "runner.catalog",
+        "systems",
+        "_compat",
+    )
+    libraries = ("asyncio", "grpc", "jinja2", "numpy", "rich")
+    assert not imported & {*libraries, *(f"splitbrain.{layer}" for layer in layers)}

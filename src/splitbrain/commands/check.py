@@ -35,7 +35,6 @@ from splitbrain.commands.output import (
     verdict_counts,
 )
 from splitbrain.errors import HostError, RequestError
-from splitbrain.runner.check_options import CheckOptions
 
 if TYPE_CHECKING:
     from splitbrain.runner.catalog import Catalog
@@ -165,6 +164,7 @@ def command(
     or --txn unless its format or its store directory determines the model.
     """
     start_s = time.monotonic()
+    from splitbrain.runner.check_options import CheckOptions
     from splitbrain.runner.judge import worst_exit
 
     if arguments["report"] is not None and len(paths) > 1:
@@ -221,7 +221,7 @@ class Request(msgspec.Struct, frozen=True, kw_only=True):
         as_json: whether a JSON object is printed instead of lines.
     """
 
-    options: CheckOptions
+    options: Any
     load: tuple[str, ...]
     as_json: bool
 
@@ -387,4 +387,9 @@ def serve(fd: int) -> None:
 
 @cache
 def _decode_request(encoded_request: bytes) -> Request:
-    return msgspec.json.decode(encoded_request, type=Request)
+    from splitbrain.runner.check_options import CheckOptions
+
+    request = msgspec.json.decode(encoded_request, type=Request)
+    return msgspec.structs.replace(
+        request, options=msgspec.convert(request.options, CheckOptions)
+    )

@@ -15,9 +15,6 @@ from typing import TYPE_CHECKING, Any, NoReturn
 import click
 import msgspec
 
-from splitbrain.campaigns.drill.execution import DrillResult
-from splitbrain.campaigns.drill.plan import Plan, Turn
-from splitbrain.campaigns.drill.runner import RunReport
 from splitbrain.commands.flags import (
     DRY_RUN,
     FILE,
@@ -28,9 +25,7 @@ from splitbrain.commands.flags import (
     retention_options,
 )
 from splitbrain.commands.output import LiveLine, aligned, error_row, leave, pruned_text
-from splitbrain.contracts.durations import duration_s, shard_of
-from splitbrain.contracts.settings import duration_words
-from splitbrain.results.drill.record import ScenarioRecord
+from splitbrain.contracts.settings import duration_s, duration_words, shard_of
 
 if TYPE_CHECKING:
     from splitbrain.campaigns.drill.execution import DrillResult

@@ -9,8 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from splitbrain.contracts.durations import size_bytes
-from splitbrain.contracts.settings import SETTINGS, Setting
+from splitbrain.contracts.settings import SETTINGS, Setting, size_bytes
 
 if TYPE_CHECKING:
     from splitbrain.results.prune import Retention

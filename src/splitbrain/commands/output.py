@@ -12,9 +12,8 @@ import click
 import msgspec
 
 from splitbrain.checkers.verdict import Result, worst
-from splitbrain.contracts.durations import size_words
+from splitbrain.contracts.settings import size_words
 from splitbrain.errors import SplitbrainError, tell_unforeseen
-from splitbrain.harness.driver import Progress
 from splitbrain.results.text import plural, shorten, visible
 
 if TYPE_CHECKING:
@@ -157,7 +156,7 @@ def result_row(
     seconds: float | None = None,
 ) -> dict[str, Any]:
     """The JSON object of one verdict."""
-    from splitbrain.results.run_result import tried_faults_of
+    from splitbrain.results.stored_result import tried_faults_of
 
     checkers = {name: msgspec.to_builtins(checker) for name, checker in result.checkers.items()}
     anomalies = [msgspec.to_builtins(anomaly) for anomaly in result.evidence]

@@ -113,7 +113,7 @@ def _print_dry_run(test: Any, *, as_json: bool) -> None:
 
 def announce(spec: TestSpec, outside_model: Iterable[str]) -> None:
     """Print the settings of a test that is about to run."""
-    from splitbrain.results.left_out import left_out_lines
+    from splitbrain.results.bands import left_out_lines
 
     faults = ", ".join(spec.nemesis)
     if spec.schedule:

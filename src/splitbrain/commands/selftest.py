@@ -20,7 +20,7 @@ from splitbrain.commands.output import (
     leave,
     size_text,
 )
-from splitbrain.contracts.durations import duration_words
+from splitbrain.contracts.settings import duration_words
 from splitbrain.results.text import plural
 
 if TYPE_CHECKING:

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 def command(name: str, system: str, store: Path, as_json: bool) -> None:
     """Show since when runs of a name are bad, by which commit, and which figures moved."""
     from splitbrain.results.trends.lookup import find_series
-    from splitbrain.results.trends.output import trends_output
+    from splitbrain.results.trends.text import trends_output
 
     all_series = find_series(store, name, system=system)
     if as_json:
@@ -36,7 +36,7 @@ def command(name: str, system: str, store: Path, as_json: bool) -> None:
 
 
 def _series_text(series: Series, store: Path) -> str:
-    from splitbrain.results.trends import words
+    from splitbrain.results.trends import text as words
 
     latest = series.latest
     figures = [
