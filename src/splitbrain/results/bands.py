@@ -129,9 +129,8 @@ def bands_of(
 ) -> tuple[Application, ...]:
     """The faults of a history in order of their starts; those of ``faults`` if the history has none."""
     bands = []
-    with contextlib.suppress(
-        Mispaired
-    ):  # events that contradict each other cost the bands alone
+    # If events contradict each other, only the bands are lost.
+    with contextlib.suppress(Mispaired):
         is_paired = isinstance(history, History) and history.whole is history
         paired_history = cast(History, history) if is_paired else History(history)
         by_start = {fault.op: fault for fault in tried_faults}

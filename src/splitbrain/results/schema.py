@@ -21,47 +21,21 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from importlib import resources
 from typing import Any, Literal
 
 import msgspec
+import msgspec.inspect
 
 from splitbrain.checkers.verdict import Anomaly, Result, Verdict
 from splitbrain.contracts.documents import describe
-from splitbrain.contracts.spec import LeftOut, ScheduledFault, ScriptedOperation, TestSpec
-from splitbrain.results.bands import Application
-from splitbrain.results.compare.record import (
-    AnomalyDifference,
-    ComparedRun,
-    Comparison,
-    FaultKind,
-    FigureDifference,
-    SettingDifference,
-)
-from splitbrain.results.drill.record import DrillRecord, RunRecord, ScenarioRecord
-from splitbrain.results.experiment.record import (
-    ArmRecord,
-    ExperimentRecord,
-    Judged,
-    Ranking,
-    Spread,
-)
-from splitbrain.results.hunts import (
-    Cause,
-    Difference,
-    Finding,
-    HuntOutput,
-    ReplayOutput,
-    SelftestOutput,
-    Shrunk,
-    Trial,
-)
-from splitbrain.results.runs import CiJob
-from splitbrain.results.store_index.entries import StoreEntry
-from splitbrain.results.stored_result import Calls, Lead, Shard, Site, StoredResult, TriedFault
-from splitbrain.results.trends.series import Shift, Trouble
-from splitbrain.results.trends.text import SeriesOutput, TrendsOutput
+from splitbrain.results.compare.record import Comparison
+from splitbrain.results.drill.record import DrillRecord
+from splitbrain.results.experiment.record import ExperimentRecord
+from splitbrain.results.hunts import HuntOutput, ReplayOutput, SelftestOutput
+from splitbrain.results.stored_result import StoredResult, TriedFault
+from splitbrain.results.trends.text import TrendsOutput
 
 VerdictOrError = Verdict | Literal["error"]
 
@@ -210,18 +184,6 @@ SCHEMAS: Mapping[str, tuple[str, str, tuple[type, ...]]] = {
         (Comparison,),
     ),
 }
-_TYPES_BY_NAME: Mapping[str, type] = {
-    kind.__name__: kind
-    for kind in (
-        Result, Anomaly, VerdictOutput, SeveralOutput, DrillOutput, ScenarioRecord, RunRecord,
-        ExperimentRecord, ArmRecord, Spread, Ranking, Judged, StoredResult, Site, Calls, Shard, Lead,
-        TriedFault, HuntOutput, Finding, Cause, Shrunk, SelftestOutput, Trial, ShrinkOutput,
-        ReplayOutput, Difference, CiJob, TestSpec, ScheduledFault, ScriptedOperation, LeftOut,
-        TrendsOutput, SeriesOutput, Trouble, Shift, StoreEntry,
-        Comparison, ComparedRun, SettingDifference, AnomalyDifference, FaultKind, FigureDifference,
-        Application,
-    )
-}  # fmt: skip
 
 
 _PUBLISHED_NAMES = {"StoredResult": "RunResult", "Shard": "Region"}
@@ -232,8 +194,8 @@ def schema(name: str) -> dict[str, Any]:
     """The schema of that name (see ``SCHEMAS``), generated from the types."""
     title, description, kinds = SCHEMAS[name]
     refs, definitions = msgspec.json.schema_components(kinds, ref_template="#/$defs/{name}")
-    for kind, definition in definitions.items():
-        describe(definition, _TYPES_BY_NAME[kind])
+    for struct in _structs_in(msgspec.inspect.multi_type_info(kinds)):
+        describe(definitions[struct.__name__], struct)
     text = json.dumps([refs, definitions])
     for kind, published in _PUBLISHED_NAMES.items():
         text = re.sub(rf'(?<=["/]){kind}(?=")', published, text)
@@ -247,6 +209,23 @@ def schema(name: str) -> dict[str, Any]:
         **top,
         "$defs": dict(sorted(definitions.items())),
     }
+
+
+def _structs_in(types: Iterable[msgspec.inspect.Type]) -> set[type]:
+    """The structs among these types, and those that they contain at any depth."""
+    structs: set[type] = set()
+    pending: list[Any] = list(types)
+    while pending:
+        item = pending.pop()
+        if isinstance(item, msgspec.inspect.StructType):
+            if item.cls not in structs:
+                structs.add(item.cls)
+                pending += item.fields
+        elif isinstance(item, msgspec.Struct):
+            pending += msgspec.structs.astuple(item)
+        elif isinstance(item, tuple):
+            pending += item
+    return structs
 
 
 def text_of(name: str) -> str:

@@ -181,20 +181,11 @@ def _invalid_text(anomaly: Anomaly) -> str:
     match = _OBJECT.match(explanation)
     if match and match[2] in (key_text(anomaly.key), value_text(anomaly.key)):
         explanation, object_kind = explanation[match.end() :].lstrip(), match[1]
-    noun_phrase, explanation = (
-        _noun_phrase(anomaly, object_kind),
-        shorten_clauses(explanation, EXPLANATION_MAX),
-    )
-    has_noun_phrase = explanation.lower().startswith(
-        (noun_phrase, noun_phrase.partition(" ")[2])
-    )
-    return (
-        explanation
-        if has_noun_phrase
-        else f"{noun_phrase}: {explanation}"
-        if explanation
-        else noun_phrase
-    )
+    noun_phrase = _noun_phrase(anomaly, object_kind)
+    explanation = shorten_clauses(explanation, EXPLANATION_MAX)
+    if explanation.lower().startswith((noun_phrase, noun_phrase.partition(" ")[2])):
+        return explanation
+    return f"{noun_phrase}: {explanation}" if explanation else noun_phrase
 
 
 def _crash_text(anomalies: Sequence[Anomaly]) -> str:

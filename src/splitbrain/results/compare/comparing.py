@@ -143,13 +143,10 @@ def setting_differences(first: StoredRun, second: StoredRun) -> tuple[SettingDif
     """The differences: settings, options, then what the system reported about itself."""
     first_settings, second_settings = _settings(first), _settings(second)
     if first.server and second.server:
-        first_settings = {**first_settings, "server": first.server}
-        second_settings = {**second_settings, "server": second.server}
+        first_settings["server"], second_settings["server"] = first.server, second.server
     if first.spec.system == second.spec.system:
-        first_settings, second_settings = (
-            {**first_settings, **_reported(first)},
-            {**second_settings, **_reported(second)},
-        )
+        first_settings |= _reported(first)
+        second_settings |= _reported(second)
     return tuple(
         _difference(name, first_settings.get(name), second_settings.get(name))
         for name in dict.fromkeys([*first_settings, *second_settings])
@@ -157,7 +154,7 @@ def setting_differences(first: StoredRun, second: StoredRun) -> tuple[SettingDif
     )
 
 
-def _settings(run: StoredRun) -> Mapping[str, Any]:
+def _settings(run: StoredRun) -> dict[str, Any]:
     """The settings, by the names that reports have for them."""
     settings = msgspec.structs.asdict(run.spec)
     options = settings.pop("options")

@@ -92,9 +92,8 @@ def cases_of(scenario: ScenarioRecord) -> tuple[Case, ...]:
     cases = []
     seed_runs: Counter[int] = Counter()
     for run in scenario.runs:
-        seed_runs[run.seed] += (
-            1  # number a seed that ran twice: CI servers drop duplicate names
-        )
+        # A seed that ran twice is numbered, because CI servers drop duplicate names.
+        seed_runs[run.seed] += 1
         repetition = f" ({seed_runs[run.seed]})" if seed_runs[run.seed] > 1 else ""
         cases.append(_case(run, scenario, f"seed {run.seed}{repetition}"))
     statuses = {case.status for case in cases}

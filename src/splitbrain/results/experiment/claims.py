@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import re
 import shlex
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Sequence
 from pathlib import Path
 
 import msgspec
@@ -26,7 +26,7 @@ from splitbrain.results.text import plural, shorten, visible
 
 _TITLE = "# Claims, put to the test"
 _MADE_BY = "Made by `splitbrain experiment"
-_HEAD = ("claim", "outcome", "when, or what was found")
+_HEAD = "| claim | outcome | when, or what was found |\n| --- | --- | --- |"
 _LINE_MAX = 200
 """Characters of the last column; the section has the full text."""
 _ESCAPES = str.maketrans({mark: f"\\{mark}" for mark in "\\`*_[]<>|#"})
@@ -121,7 +121,7 @@ def claims_page(path: Path, entries: Sequence[Entry], shipped: Collection[str] =
     parts = [
         _TITLE,
         f"{introduction}. Every history behind these figures was checked.",
-        f"{_table([_HEAD])}\n{rows}",
+        f"{_HEAD}\n{rows}",
         *(
             f"<!-- splitbrain experiment {_quoted_file(entry.file)} -->\n{entry.section}"
             for entry in entries
@@ -147,13 +147,7 @@ def entry_of(record: ExperimentRecord, file: str) -> Entry:
     return Entry(
         anchor=anchor,
         file=file,
-        row=_table_row(
-            [
-                f"[{_escape(claim)}](#{anchor})",
-                f"*{outcome}*",
-                _escape(shorten(reason, _LINE_MAX)),
-            ]
-        ),
+        row=f"| [{_escape(claim)}](#{anchor}) | *{outcome}* | {_escape(shorten(reason, _LINE_MAX))} |",
         section="\n\n".join(parts),
     )
 
@@ -166,15 +160,6 @@ def _outcome(record: ExperimentRecord) -> tuple[str, str, str]:
     if judged and outcome == judged.outcome:
         return claim, outcome, "; ".join(judged.found) if outcome == "holds" else judged.words
     return claim, outcome, sentence if judged or outcome != "done" else ranking_text(record)
-
-
-def _table(rows: Sequence[Sequence[str]]) -> str:
-    head, *others = rows
-    return "\n".join(map(_table_row, [head, ["---"] * len(head), *others]))
-
-
-def _table_row(cells: Iterable[str]) -> str:
-    return f"| {' | '.join(cells)} |"
 
 
 def _escape(text: str) -> str:

@@ -199,12 +199,9 @@ def _problems(page: Page) -> dict[str, Any]:
 def _checkers(result: Result) -> tuple[list[dict[str, Any]], int]:
     """The checkers' rows; if there are too many, those that are not valid come first."""
     rows = tables.checker_rows(result)
-    fitting, left_out = fit(rows)
-    return (
-        fit(sorted(rows, key=lambda row: row["verdict"] == "valid"))
-        if left_out
-        else (fitting, 0)
-    )
+    if fit(rows)[1]:
+        rows = sorted(rows, key=lambda row: row["verdict"] == "valid")
+    return fit(rows)
 
 
 def _log_tails(tails: Mapping[str, Sequence[str]]) -> list[tuple[str, list[str], int]]:
@@ -215,8 +212,7 @@ def _log_tails(tails: Mapping[str, Sequence[str]]) -> list[tuple[str, list[str],
 
 def _outside(facts: Mapping[str, Any]) -> list[str]:
     names = facts.get("outside") or ()
-    listed = [names] if isinstance(names, str) else list(names)
-    return list(map(str, listed))
+    return [names] if isinstance(names, str) else list(map(str, names))
 
 
 def _commands(facts: Mapping[str, Any]) -> list[tuple[str, str]]:
