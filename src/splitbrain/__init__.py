@@ -71,7 +71,8 @@ def __getattr__(name: str) -> Any:
 # The rest of this file passes requests for missing modules and attributes to ``_compat``.
 
 _FORMER_PACKAGES = frozenset(
-    f"splitbrain.commands.{name}" for name in ("drill", "experiment", "hunt")
+    f"splitbrain.{name}"
+    for name in ("commands.drill", "commands.experiment", "commands.hunt", "substrates.wheels")
 )
 """Modules that were packages.  Python imports their old submodules only if they have a ``__path__``."""
 
@@ -82,13 +83,21 @@ class _Module(ModuleType):
     def __setattr__(self, name: str, value: Any) -> None:
         # Python binds each module to its package after importing it, so the class spreads from here.
         _adopt(f"{self.__name__}.{name}", value)
-        super().__setattr__(name, value)
+        # Tools that patch a name read it first, so _compat is loaded by now if the name is an old one.
+        assign = getattr(sys.modules.get("splitbrain._compat"), "assign", None)
+        if assign is None or not assign(self, name, value):
+            super().__setattr__(name, value)
+
+    def __delattr__(self, name: str) -> None:
+        undo = getattr(sys.modules.get("splitbrain._compat"), "undo_assignment", None)
+        if undo is None or not undo(self, name):
+            super().__delattr__(name)
 
     def __getattr__(self, name: str) -> Any:
-        # ``from package import module`` tries the attribute before it imports the module.
-        if (name.startswith("_") and name != "__all__") or PathFinder.find_spec(
-            name, vars(self).get("__path__", [])
-        ):
+        # pytest probes plugins for ``pytest_plugins``.  ``from package import module`` tries the
+        # attribute before it imports the module.
+        is_probe = name.startswith(("_", "pytest")) and name != "__all__"
+        if is_probe or PathFinder.find_spec(name, vars(self).get("__path__", [])):
             raise AttributeError(f"module {self.__name__!r} has no attribute {name!r}")
         return import_module("splitbrain._compat").attribute(self.__name__, name)
 

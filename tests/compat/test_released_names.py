@@ -1,189 +1,298 @@
-"""Names that programs of users import: each must still exist in its module, and work as before."""
+"""Every released name still works, and splitbrain itself never needs ``_compat``."""
 
 from __future__ import annotations
 
+import pickle
+import re
 import subprocess
 import sys
+from collections.abc import Mapping
 from importlib import import_module
 from pathlib import Path
+from pkgutil import resolve_name
+from typing import Any
+from unittest import mock
 
 import pytest
-from splitbrain.checkers.linearizable.antichain import Antichains, Counts
-from splitbrain.history.edn_reader import Reader
 
-from splitbrain.checkers.budget import Budget
-from splitbrain.checkers.linearizable.jit import check_jit
-from splitbrain.checkers.linearizable.model import make_model
-from splitbrain.checkers.linearizable.possible_states import possible_states
-from splitbrain.checkers.linearizable.prepare import calls_of, is_linearization
-from splitbrain.checkers.linearizable.reference import real_time_order
-from splitbrain.checkers.set_elements import look_up
-from splitbrain.checkers.staleness import stale_reads
-from splitbrain.checkers.transactions import records, times
-from splitbrain.checkers.transactions.evidence import Dump, Part, WriteRecord
-from splitbrain.checkers.transactions.transactions import gather
-from splitbrain.errors import MalformedFile
-from splitbrain.history.edn_ops import op_of_value
-from splitbrain.history.history import History
-from splitbrain.history.jsonl import decode_history, encode_op
-from splitbrain.history.op import Op
-from splitbrain.history.porcupine import history_of_lines, read_etcd_log, read_kv_text
-from splitbrain.nemesis import custom
-
-RELEASED = Path(__file__).with_name("released_names.txt")
-"""Each line has a module and its names."""
-
-
-def test_released_names_can_be_imported() -> None:
-    missing = []
-    for line in RELEASED.read_text().splitlines():
-        module, _, names = line.partition(": ")
-        module_ = import_module(module)
-        missing += [f"{module}.{name}" for name in names.split() if not hasattr(module_, name)]
-    assert not missing, "add these names to the tables in splitbrain/_compat"
-
-
-def operation(process: int, f: str, value: object, result: object = None) -> list[Op]:
-    end = value if result is None else result
-    return [
-        Op(process=process, type="invoke", f=f, value=value),
-        Op(process=process, type="ok", f=f, value=end),
-    ]
-
-
-STALE = History(
-    [*operation(0, "write", 1), *operation(0, "write", 2), *operation(1, "read", None, 1)]
-)
-
-
-def test_a_stale_read_in_parts() -> None:
-    (stale,) = stale_reads(None, STALE, STALE)
-    assert (stale.invoke.index, stale.newer.index, stale.since.index) == (4, 2, 3)
-
-    model = make_model("register")
-    calls = calls_of(STALE, model)
-    assert set(real_time_order(calls).edges) == {(0, 1), (0, 2), (1, 2)}
-    assert is_linearization(calls[:2], (0, 1), model)
-    assert not is_linearization(calls[:2], (1, 0), model), "against real time"
-    assert not is_linearization(calls[:2], (0,), model), "a completed call is missing"
-    assert not is_linearization(calls, (0, 1, 2), model), "the model refuses it"
-    assert check_jit(calls, model, Budget()).states == (2,)
-    possible = possible_states(calls, model, Budget())
-    assert [(each.state, each.order) for each in possible.states] == [(2, (0, 1))]
-
-
-def test_elements_of_a_set() -> None:
-    history = History(
-        [
-            *operation(0, "add", 7),
-            *operation(1, "read", None, []),
-            *operation(1, "read", None, [7, 8]),
-        ]
-    )
-    lookup = look_up(history, Budget())
-    assert lookup.elements == (7,)
-    assert [attempt.acknowledged for attempt in lookup.attempts[0]] == [True]
-    assert [read.completion.index for read in lookup.reads] == [3, 5]
-    assert (*lookup.known, *lookup.last_absent, *lookup.last_present) == (1, 0, 1)
-    assert [extra.element for extra in lookup.phantoms] == [8]
-
-
-def test_minimal_vectors_can_be_listed() -> None:
-    counts = Counts(2)
-    one, other = counts.add(0, 0), counts.add(0, 1)
-    antichains = Antichains[str](counts)
-    assert [antichains.insert("a", vector) for vector in (counts.add(one, 0), one, other)] == [
-        True
-    ] * 3
-    assert sorted(antichains) == [("a", one), ("a", other)]
-
-
-def test_invariants_by_name() -> None:
-    part = Part(fresh=True, writes=(WriteRecord("a", 5, 9, "put", 1),))
-    dump = Dump(node="n1", parts=(part,)).plain()
-    history = History(
-        [
-            *operation(0, "timestamp", None, 4),
-            *operation(0, "timestamp", None, 3),
-            *operation(0, "dump", None, dump),
-        ]
-    )
-    evidence = records.Seen.of(gather(history), [(5, Dump(node="n1", parts=(part,)))])
-    broken = [
-        (name, breach.key, breach.ops)
-        for name, _, breaches in (
-            *records.invariants(evidence),
-            *times.invariants(evidence, history),
-        )
-        for breach in breaches
-    ]
-    assert broken == [("I2", "a", (5,)), ("I8", None, (0, 1, 2, 3))]
-
-
-def test_histories_in_other_forms(tmp_path: Path) -> None:
-    data = b"".join(encode_op(op) + b"\n" for op in STALE)
-    assert decode_history(data, "x")[0] == STALE
-    history, notes = decode_history(data[:-9], "x")
-    assert len(history) == 5
-    assert "x:6: the last line" in notes[0]
-
-    (value,) = Reader.of("{:process 0, :type :ok, :f :read, :value [7 3]}").values()
-    op = op_of_value(value, 0, 1, independent=True)
-    assert (op.key, op.value, op_of_value(value, 0, 1).value) == (7, 3, [7, 3])
-
-    path = tmp_path / "history"
-    path.write_text(
-        "INFO  jepsen.util - 4\t:invoke\t:cas\t[2 4]\nINFO  jepsen.util - 4\t:fail\t:cas\t[2 4]\n"
-    )
-    assert [(op.value, op.ext) for op in read_etcd_log(path)] == [
-        ([2, 4], None),
-        ([2, 4], {"mismatch": True}),
-    ]
-    path.write_text('{:process 2, :type :invoke, :f :append, :key "1", :value "x"}\n')
-    assert list(read_kv_text(path)) == [
-        Op(index=0, process=2, type="invoke", f="append", key="1", value="x")
-    ]
-
-    def parse(line: str) -> Op:
-        process, kind = line.split()
-        return Op(process=int(process), type=kind, f="read")  # type: ignore[arg-type]
-
-    assert len(history_of_lines("x", "1 invoke\n\n1 ok\n", parse)) == 2
-    for text in ("1 invoke\n\none ok\n", "1 invoke\n\n1 invoke\n"):
-        with pytest.raises(MalformedFile, match="x:3: "):
-            history_of_lines("x", text, parse)
-
-
-def test_a_module_whose_names_moved_gives_the_objects_of_today() -> None:
-    from splitbrain.nemesis.own import OwnFault, fault
-
-    assert (OwnFault, fault) == (custom.CustomFault, custom.fault)
-    with pytest.raises(ImportError, match="cannot import name 'CustomFault'"):
-        from splitbrain.nemesis.own import CustomFault  # noqa: F401
-
-
-def test_patching_an_old_module_affects_the_current_one(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    old = import_module("splitbrain.history.edn_reader")
-    current = sys.modules[Reader.__module__]
-    with monkeypatch.context() as patch:
-        patch.setattr(old, "Reader", None)
-        assert (old.Reader, current.Reader) == (None, None)
-    assert old.Reader is current.Reader is Reader
-
-
-def test_old_names_are_loaded_only_on_request(tmp_path: Path) -> None:
-    program = f"""
-import sys
+import splitbrain
+from splitbrain._compat import _old_modules, table
 from splitbrain.cli import main
-try:
-    main(["run", "register", "--on", "sim", "--nemesis", "all", "--time-limit", "2", "--seed", "1",
-          "--store", {str(tmp_path)!r}])
-except SystemExit as exit:
-    assert exit.code in (0, 3), exit.code
-assert "splitbrain._compat" not in sys.modules
-from splitbrain.results.runs import Run, StoredRun
-assert Run is StoredRun
+
+PACKAGE = Path(splitbrain.__file__).parent
+REMOVED = table("removed")
+
+
+def full(name: str) -> str:
+    """The absolute form of a module or a ``module:name`` in the tables."""
+    return f"splitbrain.{name}".replace(".:", ":").rstrip(".")
+
+
+def released() -> Mapping[str, set[str]]:
+    """The names of exports.txt and released_names.txt, by module relative to ``splitbrain``."""
+    names = {module: set(line.split()) for module, line in table("exports").items()}
+    for line in (Path(__file__).parents[1] / "released_names.txt").read_text().splitlines():
+        module, _, listed = line.removeprefix("splitbrain").removeprefix(".").partition(": ")
+        names.setdefault(module, set()).update(listed.split())
+    return names
+
+
+def is_current(module: str) -> bool:
+    path = PACKAGE.joinpath(*module.split("."))
+    return path.with_suffix(".py").is_file() or (path / "__init__.py").is_file()
+
+
+def from_import(module: str, name: str) -> dict[str, Any]:
+    """The names that ``from module import name`` binds."""
+    bound: dict[str, Any] = {}
+    exec(f"from {full(module)} import {name}", {}, bound)
+    return bound
+
+
+def python(*arguments: str, cwd: Path | None = None) -> str:
+    """The output of a new interpreter, in which warnings are errors."""
+    command = [sys.executable, "-W", "error", *arguments]
+    process = subprocess.run(command, capture_output=True, text=True, cwd=cwd, check=False)
+    assert process.returncode == 0, process.stdout + process.stderr
+    return process.stdout
+
+
+def test_released_names_import_without_a_warning() -> None:
+    problems = []
+    for module, names in released().items():
+        for name in sorted(names):
+            try:
+                if f"{module}:{name}" not in REMOVED:
+                    from_import(module, name)
+            except (ImportError, Warning) as error:
+                problems.append(f"{module}:{name}: {error}")
+    assert not problems, "add these names to the tables in splitbrain/_compat"
+
+
+def test_removed_names_raise_an_import_error_with_advice() -> None:
+    problems = []
+    for key, advice in REMOVED.items():
+        module, _, name = key.partition(":")
+        try:
+            from_import(module, name)
+            problems.append(f"{key} can be imported")
+        except ImportError as error:
+            if str(error) != f"{full(module)}.{name} was removed. {advice}":
+                problems.append(f"{key}: {error}")
+    assert not problems
+
+
+def test_advice_names_only_current_names_and_commands() -> None:
+    text = " ".join(REMOVED.values())
+    names = sorted(set(re.findall(r"\bsplitbrain(?:\.\w+)+", text)))
+    # An old name would resolve too, but only by loading _compat.
+    program = f"""
+import pkgutil, sys
+import splitbrain
+sys.modules["splitbrain._compat"] = None
+for name in {names}:
+    try:
+        pkgutil.resolve_name(name)
+    except (ImportError, AttributeError):
+        print(name)
 """
-    subprocess.run([sys.executable, "-W", "error", "-c", program], check=True)
+    assert python("-c", program).split() == []
+    for name, flags in set(re.findall(r"`splitbrain ([a-z]+)([^`]*)`", text)):
+        command = main.get_command(main.make_context("splitbrain", [name]), name)
+        assert command is not None, name
+        known_flags = {flag for parameter in command.params for flag in parameter.opts}
+        assert set(re.findall(r"--[a-z-]+", flags)) <= known_flags
+
+
+def test_star_imports_give_the_old_names() -> None:
+    missing = {}
+    for module, line in table("exports").items():
+        expected = {name for name in line.split() if f"{module}:{name}" not in REMOVED}
+        if names := expected - from_import(module, "*").keys():
+            missing[module] = names
+    assert not missing
+
+
+def test_tables_lead_to_current_modules_and_names() -> None:
+    assert [old for old, new in table("modules").items() if not is_current(new)] == []
+    problems = []
+    for old, new in table("names").items():
+        module, _, name = new.partition(":")
+        home = import_module(full(module))
+        # Public packages load their names on first use.
+        is_defined = name in vars(home) or name in vars(home).get("__all__", ())
+        if not is_current(module) or not (is_defined or is_current(f"{module}.{name}")):
+            problems.append(f"{new} does not exist")
+        elif resolve_name(full(old)) is not getattr(home, name):
+            problems.append(f"{old} is hidden by a current name")
+    assert not problems
+    assert not table("names").keys() & REMOVED.keys()
+
+
+@pytest.mark.parametrize("old_first", [True, False], ids=["old-first", "successor-first"])
+def test_old_modules_import_in_either_order_with_their_successors(old_first: bool) -> None:
+    pairs = [
+        (full(old), full(new)) for old, new in table("modules").items() if "__main__" not in old
+    ]
+    program = f"""
+from importlib import import_module
+for old, new in {pairs}:
+    if not {old_first}:
+        import_module(new)
+    module = import_module(old)
+    for name in dir(module):
+        getattr(module, name)
+    import_module(new)
+"""
+    python("-c", program)
+
+
+def test_modules_that_were_packages_have_a_path() -> None:
+    parents = {module.rpartition(".")[0] for module in _old_modules()}
+    former = {
+        full(name)
+        for name in parents
+        if PACKAGE.joinpath(*name.split(".")).with_suffix(".py").is_file()
+    }
+    assert former == splitbrain._FORMER_PACKAGES
+
+
+def test_importing_old_modules_replaces_no_current_name() -> None:
+    program = """
+import sys
+from importlib import import_module
+from splitbrain._compat import _old_modules
+for module in sorted(_old_modules() - {""}):
+    parent, _, name = f"splitbrain.{module}".rpartition(".")
+    before = vars(import_module(parent)).get(name)
+    if name != "__main__":
+        import_module(f"splitbrain.{module}")
+    if before is not None and getattr(sys.modules[parent], name) is not before:
+        print(module)
+"""
+    assert python("-c", program).split() == []
+
+
+def test_names_that_never_existed_are_missing() -> None:
+    with pytest.raises(ModuleNotFoundError):
+        import_module("splitbrain.results.nonexistent")
+    for module in ("results.sentence", "results.runs"):
+        with pytest.raises(ImportError, match="cannot import name 'nonexistent'"):
+            from_import(module, "nonexistent")
+
+
+def test_pickles_that_name_old_classes_load() -> None:
+    # Written by 0.1.0: results.prune.Keep(runs=3), and results.evidence.Finding("linear", None).
+    keep = b"cmsgspec._utils\nrebuild\n(csplitbrain.results.prune\nKeep\n(dVruns\nI3\nstR."
+    finding = b"\x80\x02csplitbrain.results.evidence\nFinding\nVlinear\nN\x86\x81."
+    program = f"""
+import pickle
+keep, finding = pickle.loads({keep!r}), pickle.loads({finding!r})
+from splitbrain.results.anomalies import Finding
+from splitbrain.results.prune import Retention
+assert keep == Retention(runs=3)
+assert type(finding) is Finding and finding == ("linear", None)
+"""
+    python("-c", program)
+    old_module = import_module("splitbrain.results.evidence")
+    assert pickle.loads(pickle.dumps(old_module)) is old_module
+
+
+def test_old_module_names_can_be_run() -> None:
+    old, new = (
+        subprocess.run([sys.executable, "-m", full(module)], capture_output=True, check=False)
+        for module in ("kubernetes", table("modules")["kubernetes"])
+    )
+    assert (old.returncode, old.stderr) == (new.returncode, new.stderr)
+    assert old.stderr.startswith(b"usage:")
+
+
+@pytest.mark.parametrize(
+    "old",
+    [
+        "results.sentence:headline",  # of a module that was renamed
+        "results.bands:short",  # renamed in a module that still exists
+        "results.report.axis:ms",  # of a module that was dissolved
+    ],
+)
+def test_patching_an_old_name_affects_the_current_code(
+    old: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    original = resolve_name(full(old))
+    target, current = full(old).replace(":", "."), f"{original.__module__}:{original.__name__}"
+
+    def values() -> tuple[Any, Any]:
+        return resolve_name(full(old)), resolve_name(current)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(target, "patched")
+        assert values() == ("patched", "patched")
+    assert values() == (original, original)
+    with mock.patch(target, "outer"):
+        with mock.patch(target, "inner"):
+            assert values() == ("inner", "inner")
+        assert values() == ("outer", "outer")
+    assert values() == (original, original)
+
+
+SITE = """
+import os, sys
+class Recorder:
+    def find_spec(self, name, path=None, target=None):
+        if name == "splitbrain._compat":
+            import traceback
+            with open(os.environ["COMPAT_LOG"], "a") as log:
+                traceback.print_stack(file=log)
+sys.meta_path.insert(0, Recorder())
+"""
+"""Records every import of _compat, also in worker and node processes."""
+DRILL = """
+[[scenario]]
+name = "quick"
+workload = "register"
+on = "sim"
+time-limit = 2
+seeds = [1, 2]
+"""
+USER_TEST = """
+import pytest
+@pytest.mark.splitbrain("register", nodes=1, time_limit=2)
+def test_register(splitbrain):
+    assert splitbrain.valid
+"""
+
+
+@pytest.mark.processes
+def test_ordinary_commands_never_load_old_names(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    log = tmp_path / "compat.log"
+    log.touch()
+    for name, text in (
+        ("sitecustomize.py", SITE),
+        ("quick.toml", DRILL),
+        ("test_user.py", USER_TEST),
+    ):
+        (tmp_path / name).write_text(text)
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path))
+    monkeypatch.setenv("COMPAT_LOG", str(log))
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
+    for command in (
+        "--help",
+        "run register --on local --time-limit 1",
+        "run bank --on sim --nemesis all --time-limit 20 --seed 1",
+        "check store/latest",
+        "report store/latest",
+        "drill quick.toml --jobs 2",
+        "hunt register --minutes 0.05 --jobs 2 --seed 1",
+        *(f"list {kind}" for kind in ("workloads", "systems", "nemeses", "bugs", "options")),
+    ):
+        arguments = [sys.executable, "-m", "splitbrain", *command.split()]
+        process = subprocess.run(arguments, capture_output=True, cwd=tmp_path, check=False)
+        assert process.returncode in (0, 3), (command, process.stderr)
+        assert not log.read_text(), command
+    python("-m", "pytest", "test_user.py", cwd=tmp_path)
+    assert not log.read_text()
+
+    python("-c", "from splitbrain.results.runs import Run")
+    assert log.read_text(), "the recorder works"

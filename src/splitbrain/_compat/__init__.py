@@ -25,8 +25,8 @@ from typing import Any
 
 _PREFIX = "splitbrain."
 
-_originals: dict[tuple[str, str], Any] = {}
-"""The values that assignments to old modules have replaced, by module and name."""
+_replaced: dict[tuple[str, str], list[Any]] = {}
+"""The values that assignments to old names have replaced, by module and name, the latest last."""
 
 
 @cache
@@ -42,6 +42,10 @@ def _old_modules() -> frozenset[str]:
     keys = (*table("modules"), *table("names"), *table("removed"))
     paths = [key.partition(":")[0].split(".") for key in keys]
     return frozenset(".".join(path[: end + 1]) for path in paths for end in range(len(path)))
+
+
+def _relative(full_name: str) -> str:
+    return full_name.removeprefix("splitbrain").removeprefix(".")
 
 
 def _location(module: str, name: str) -> tuple[ModuleType, str] | None:
@@ -61,7 +65,7 @@ def _location(module: str, name: str) -> tuple[ModuleType, str] | None:
 
 def attribute(full_name: str, name: str) -> Any:
     """The value that ``name`` had in a module.  Raises AttributeError if it never had one."""
-    module = full_name.removeprefix("splitbrain").removeprefix(".")
+    module = _relative(full_name)
     if name == "__all__" and module in table("exports"):
         exported = table("exports")[module].split()
         return [each for each in exported if f"{module}:{each}" not in table("removed")]
@@ -74,30 +78,48 @@ def attribute(full_name: str, name: str) -> Any:
     raise AttributeError(f"module {full_name!r} has no attribute {name!r}")
 
 
-class _OldModule(ModuleType):
-    """Stands in for a module that no longer exists.
+def assign(module: ModuleType, name: str, value: Any) -> bool:
+    """Forward an assignment to an old name, so that patching it affects the current code.
 
-    Assignments are forwarded like reads, so that patching a name here affects the current code.
+    Returns False if the assignment is an ordinary one, which the caller has to perform.
     """
+    if sys.modules.get(f"{module.__name__}.{name}", module) is value:
+        # Python binds each imported module to its package.  An old one must not replace a current name.
+        return isinstance(value, _OldModule) and name in vars(module)
+    if name.startswith("__") or name in vars(module):
+        return False
+    location = _location(_relative(module.__name__), name)
+    if location is None or not hasattr(*location):
+        return False
+    _replaced.setdefault((module.__name__, name), []).append(getattr(*location))
+    setattr(*location, value)
+    return True
+
+
+def undo_assignment(module: ModuleType, name: str) -> bool:
+    """Undo the last forwarded assignment; False if there is none.
+
+    ``mock`` ends a patch by deleting the attribute, because it was not in the module's ``__dict__``.
+    """
+    values = _replaced.get((module.__name__, name))
+    if not values or not (location := _location(_relative(module.__name__), name)):
+        return False
+    setattr(*location, values.pop())
+    return True
+
+
+class _OldModule(ModuleType):
+    """Stands in for a module that no longer exists."""
 
     def __getattr__(self, name: str) -> Any:
         return attribute(self.__name__, name)
 
     def __setattr__(self, name: str, value: Any) -> None:
-        is_own = name.startswith("__") or f"{self.__name__}.{name}" in sys.modules
-        location = None if is_own else _location(self.__name__.removeprefix(_PREFIX), name)
-        if location is None or not hasattr(*location):
+        if not assign(self, name, value):
             super().__setattr__(name, value)
-        else:
-            _originals.setdefault((self.__name__, name), getattr(*location))
-            setattr(*location, value)
 
     def __delattr__(self, name: str) -> None:
-        # pytest and mock undo a patch by deleting it, because the name was not in ``__dict__``.
-        if (self.__name__, name) in _originals:
-            setattr(self, name, _originals[self.__name__, name])
-            del _originals[self.__name__, name]
-        else:
+        if not undo_assignment(self, name):
             super().__delattr__(name)
 
     def __dir__(self) -> list[str]:
