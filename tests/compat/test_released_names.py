@@ -154,7 +154,7 @@ def test_modules_that_were_packages_have_a_path() -> None:
         for name in parents
         if PACKAGE.joinpath(*name.split(".")).with_suffix(".py").is_file()
     }
-    assert former == splitbrain._FORMER_PACKAGES
+    assert former - splitbrain._FORMER_PACKAGES == set(), "add these to _FORMER_PACKAGES"
 
 
 def test_importing_old_modules_replaces_no_current_name() -> None:

@@ -83,7 +83,7 @@ def assign(module: ModuleType, name: str, value: Any) -> bool:
 
     Returns False if the assignment is an ordinary one, which the caller has to perform.
     """
-    if sys.modules.get(f"{module.__name__}.{name}", module) is value:
+    if isinstance(value, ModuleType) and value.__name__ == f"{module.__name__}.{name}":
         # Python binds each imported module to its package.  An old one must not replace a current name.
         return isinstance(value, _OldModule) and name in vars(module)
     if name.startswith("__") or name in vars(module):
