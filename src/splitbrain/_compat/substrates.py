@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Any
 
 import msgspec
 
+from splitbrain.contracts.option import Options
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import RequestError
 from splitbrain.substrates.docker.options import DockerOptions
@@ -27,6 +29,11 @@ def bool_option(spec: TestSpec, name: str, *, default: bool) -> bool:
         raise RequestError(f"option {name}={value!r}: choose true or false") from error
 
 
+def _attributes(options: Options) -> dict[str, Any]:
+    names = (name.replace("-", "_") for name in options.declarations())
+    return {name: getattr(options, name) for name in names}
+
+
 class LocalSettings(msgspec.Struct, frozen=True, kw_only=True):
     proxies: bool = True
     clients: bool = False
@@ -38,7 +45,7 @@ class LocalSettings(msgspec.Struct, frozen=True, kw_only=True):
     def from_spec(cls, spec: TestSpec) -> LocalSettings:
         options = LocalOptions.from_spec(spec)
         converted = {"clients": bool(options.clients), "port_base": options.port_base or 0}
-        return cls(**vars(options) | converted)
+        return cls(**_attributes(options) | converted)
 
 
 class DockerSettings(msgspec.Struct, frozen=True, kw_only=True):
@@ -64,7 +71,7 @@ class DockerSettings(msgspec.Struct, frozen=True, kw_only=True):
     def from_spec(cls, spec: TestSpec) -> DockerSettings:
         options = DockerOptions.from_spec(spec)
         return cls(
-            **vars(options) | {"memory": options.memory_limit, "port": options.port or 0}
+            **_attributes(options) | {"memory": options.memory_limit, "port": options.port or 0}
         )
 
     def check(self) -> None:
@@ -82,7 +89,7 @@ class SshSettings(msgspec.Struct, frozen=True, kw_only=True):
     def from_spec(cls, spec: TestSpec) -> SshSettings:
         options = SshOptions.from_spec(spec)
         converted = {"hosts": options.hosts_of(spec.nodes), "port": options.port or PORT}
-        return cls(**vars(options) | converted)
+        return cls(**_attributes(options) | converted)
 
     def hosts_of(self, nodes: Sequence[str]) -> tuple[Entry, ...]:
         return self.hosts
