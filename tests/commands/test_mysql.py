@@ -26,7 +26,8 @@ from splitbrain.contracts.workload import TxnOptions
 from splitbrain.errors import Definite, Undetermined
 from splitbrain.substrates.tools.programs import find_program
 from splitbrain.systems.mysql.endpoints import Server
-from splitbrain.systems.mysql.galera import PORTS, settings_of
+from splitbrain.systems.mysql.galera import GALERA_PORTS as PORTS
+from splitbrain.systems.mysql.galera import galera_settings as settings_of
 from splitbrain.systems.mysql.launch import JOIN, USER, command
 from splitbrain.systems.sql.connection import Connection
 from splitbrain.systems.sql.own import SqlSystem

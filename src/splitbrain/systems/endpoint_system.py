@@ -145,10 +145,6 @@ class TrackedSystem(ExistingSystem):
             await session.close()
 
 
-Visited = TrackedSystem
-"""Its former name, which programs import."""
-
-
 class _Tracked:
     """A session that records the keys that it changes."""
 

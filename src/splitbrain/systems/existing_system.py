@@ -160,7 +160,3 @@ class ExistingSystem:
                 f"{first.address}: the test could not delete its keys, which begin with "
                 f"{self.prefix}; delete them yourself: {error}"
             ) from error
-
-
-Given = ExistingSystem
-"""Its former name, which programs import."""

@@ -56,7 +56,3 @@ class ExistingSystemByProgram(TrackedSystem):
     async def txn(self, node: str) -> TxnSession:
         client = await self._clients.open(node, self._addresses)
         return TxnSession(*client, self.prefix, self.changed)
-
-
-Elsewhere, Given = ClientProgramSystem, ExistingSystemByProgram
-"""Their former names, which programs import."""

@@ -9,7 +9,7 @@ from typing import Final
 from splitbrain.contracts.testbed import Links, Node
 from splitbrain.systems.sql.running import Started
 
-PORTS: Final = ("galera", "ist", "sst")
+GALERA_PORTS: Final = ("galera", "ist", "sst")
 """For group communication, incremental and full state transfers."""
 
 SUSPECT_S: Final = 1.5
@@ -22,8 +22,8 @@ _STATUS: Final = (
 )
 
 
-def settings_of(node: Node, links: Links, sync_wait: int) -> Sequence[str]:
-    """The settings of one node's server."""
+def galera_settings(node: Node, links: Links, sync_wait: int) -> Sequence[str]:
+    """The settings of one Galera node's server."""
     address = node.ports["galera"]
     members = ",".join(sorted((address, *links.at("galera").values())))
     provider = {

@@ -28,7 +28,7 @@ _REPLICA_COUNT: Final = (
 )
 
 
-def settings_of(number: int, *, semi_synchronous: bool) -> Sequence[str]:
+def replica_settings(number: int, *, semi_synchronous: bool) -> Sequence[str]:
     """The settings of a server by its number; 0 is the primary."""
     role = "slave" if number else "master"
     return (

@@ -22,19 +22,19 @@ from splitbrain.env.random import Random
 from splitbrain.errors import RequestError, Unsupported
 from splitbrain.substrates.tools.programs import find_program
 from splitbrain.systems.existing_system import DatabaseSystem, refuse_faults, refuse_value
-from splitbrain.systems.mysql import galera, replicas
 from splitbrain.systems.mysql.causes import cause_of, reads_wait
 from splitbrain.systems.mysql.endpoints import Server, servers_of
+from splitbrain.systems.mysql.galera import GALERA_PORTS, Cluster, galera_settings
 from splitbrain.systems.mysql.launch import JOIN, USER, command
+from splitbrain.systems.mysql.replicas import Replicas, replica_settings
 from splitbrain.systems.program import (
     ON_THIS_MACHINE,
     need_driver,
     refuse_existing_containers,
 )
-from splitbrain.systems.sql.causes import by_isolation
+from splitbrain.systems.sql.causes import by_isolation, isolation_of
 from splitbrain.systems.sql.fault_model import FAULT_MODEL
 from splitbrain.systems.sql.running import ExistingServers, Started
-from splitbrain.systems.sql.transactions import isolation_of
 
 _REJOIN_S: Final = 5.0
 """About how long a killed node takes to be synced again."""
@@ -115,7 +115,7 @@ class MySql(DatabaseSystem):
     needs: Mapping[str, str] = dict.fromkeys(
         ("mariadbd", "mariadb-install-db"), "mariadb-server"
     )
-    ports = galera.PORTS
+    ports = GALERA_PORTS
     same_addresses = True
     data_files = ("database/ib_logfile0", "database/splitbrain_*/*.ibd")
     fault_model = FAULT_MODEL
@@ -235,12 +235,12 @@ class MySql(DatabaseSystem):
         replication = replication_of(spec)
         if replication == _GALERA:
             sync_wait = values_of(OPTIONS, spec.options)["wsrep-sync-wait"]
-            settings += galera.settings_of(node, links, sync_wait)
+            settings += galera_settings(node, links, sync_wait)
             first_start = "--wsrep-new-cluster" if node.name == spec.nodes[0] else JOIN
         elif replication:
             index = spec.nodes.index(node.name)
             semi_synchronous = replication == "semi-synchronous"
-            settings += replicas.settings_of(index, semi_synchronous=semi_synchronous)
+            settings += replica_settings(index, semi_synchronous=semi_synchronous)
         return Program(
             name="mariadb",
             argv=command(node.data_dir, self._password, settings, first=first_start),
@@ -273,6 +273,6 @@ class MySql(DatabaseSystem):
         await self.launch(spec, testbed)
         replication = replication_of(spec)
         if replication and replication != _GALERA:
-            return replicas.Replicas(self, spec, testbed, DIALECT, connect, self._server)
-        running_class = galera.Cluster if replication else Started
+            return Replicas(self, spec, testbed, DIALECT, connect, self._server)
+        running_class = Cluster if replication else Started
         return running_class(self, spec, testbed, DIALECT, connect)

@@ -82,10 +82,6 @@ class ServerStatus(msgspec.Struct, frozen=True, kw_only=True):
     standbys: int = 0
 
 
-Seen = ServerStatus
-"""Its former name, which programs import."""
-
-
 class Lead(msgspec.Struct, frozen=True, kw_only=True):
     """The primary, and the copies of the data that belong to its history.
 

@@ -15,7 +15,7 @@ from splitbrain.systems.postgres.session import DIALECT, Connection
 from splitbrain.systems.program import ProgramSystem
 from splitbrain.systems.sql import replicated
 
-_POLL_S: Final = 0.05
+_READY_POLL_S: Final = 0.05
 
 
 class Replicated(replicated.Replicated):
@@ -46,7 +46,7 @@ class Replicated(replicated.Replicated):
         """Wait until the first server serves, and all others have a copy."""
         while not self._members.whole():
             self.raise_crash()
-            await asyncio.sleep(_POLL_S)
+            await asyncio.sleep(_READY_POLL_S)
         await super().ready()
 
     async def _open(self, node: str) -> Connection:

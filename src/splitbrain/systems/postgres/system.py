@@ -32,10 +32,9 @@ from splitbrain.systems.program import (
     need_driver,
     refuse_existing_containers,
 )
-from splitbrain.systems.sql.causes import by_isolation
+from splitbrain.systems.sql.causes import by_isolation, isolation_of
 from splitbrain.systems.sql.fault_model import FAULT_MODEL
 from splitbrain.systems.sql.running import ExistingServers, Started
-from splitbrain.systems.sql.transactions import isolation_of
 
 _ISOLATION: Final[Mapping[str, str]] = {
     "serializable": "serializable",

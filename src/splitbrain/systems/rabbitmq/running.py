@@ -209,10 +209,6 @@ class ExistingBrokers(ExistingSystem):
             await session.close()
 
 
-GivenBrokers = ExistingBrokers
-"""Its former name, which programs import."""
-
-
 async def _versions_of(brokers: Iterable[Broker], ledger: Ledger) -> list[str]:
     versions = []
     for broker in brokers:

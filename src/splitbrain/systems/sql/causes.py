@@ -7,11 +7,15 @@ from typing import Final
 
 from splitbrain.checkers.isolation.levels import FORBIDS, ruled_out
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.systems.sql.transactions import isolation_of
 
 SINGLE_KEYS: Final = ("stale-read", "stale-element", "lost-write", "lost-element")
 """Kinds of anomalies of a single key."""
 _ORDER_SUFFIXES: Final = ("-realtime", "-process")
+
+
+def isolation_of(spec: TestSpec) -> str:
+    """The level of the test's transactions: the strictest, unless an option names another."""
+    return str(spec.options.get("isolation", "serializable"))
 
 
 def is_late(kind: str) -> bool:

@@ -14,10 +14,11 @@ from splitbrain.contracts.workload import Kv, Transactions
 from splitbrain.errors import Definite, HostError, Undetermined
 from splitbrain.systems import program
 from splitbrain.systems.program import ProgramSystem
+from splitbrain.systems.sql.causes import isolation_of
 from splitbrain.systems.sql.connection import Connection
 from splitbrain.systems.sql.session import KvSession
 from splitbrain.systems.sql.table import Dialect, Table
-from splitbrain.systems.sql.transactions import TxnSession, isolation_of
+from splitbrain.systems.sql.transactions import TxnSession
 
 _POLL_S: Final = 0.05
 _REPLICATION_TIMEOUT_S: Final = 10.0
@@ -231,7 +232,3 @@ class ExistingServers(_Running):
                 f"the test could not drop its table; drop it yourself by {self._table.drop}: "
                 f"{error.detail}"
             ) from error
-
-
-Given = ExistingServers
-"""Its former name, which programs import."""

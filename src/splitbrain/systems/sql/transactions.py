@@ -10,7 +10,6 @@ from collections.abc import Awaitable, Callable
 from typing import Any, TypeVar
 
 from splitbrain.checkers.transactions.evidence import Footprint
-from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.workload import Body, TxnOptions
 from splitbrain.errors import Definite, Undetermined
 from splitbrain.systems.optimistic import WithoutTimestamps
@@ -19,11 +18,6 @@ from splitbrain.systems.sql.table import Table, text_of
 from splitbrain.systems.values import decoded
 
 T = TypeVar("T")
-
-
-def isolation_of(spec: TestSpec) -> str:
-    """The level of the test's transactions: the strictest, unless an option names another."""
-    return str(spec.options.get("isolation", "serializable"))
 
 
 class TxnSession(WithoutTimestamps):
