@@ -28,8 +28,8 @@ from splitbrain.errors import Definite, HostError, RequestError, Undetermined
 from splitbrain.systems import endpoints
 from splitbrain.systems.endpoints import Endpoint
 from splitbrain.systems.existing_system import ExistingSystem, refuse_faults
-from splitbrain.systems.optimistic import WholeTransactions
 from splitbrain.systems.program import Prefixed, ProgramSystem, server_versions_at, session_of
+from splitbrain.systems.sessions import WholeTransactions
 
 _WRITE_METHODS: Final = frozenset({"put", "cas"})
 

@@ -13,7 +13,7 @@ from typing import Any, Final
 from splitbrain.errors import HarnessError, Undetermined
 from splitbrain.systems.client_program.process import ClientProcess, Ended
 from splitbrain.systems.jsonlines import Ask, KvByMessages, completed, confirmed
-from splitbrain.systems.optimistic import WholeTransactions
+from splitbrain.systems.sessions import WholeTransactions
 
 _START_S: Final = 4.0
 """The time that a program may take to start, in addition to that for a reply."""

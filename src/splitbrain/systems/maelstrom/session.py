@@ -12,7 +12,7 @@ from splitbrain.errors import Definite, HarnessError
 from splitbrain.systems.jsonlines import KvByMessages, completed, confirmed
 from splitbrain.systems.maelstrom.services import Body
 from splitbrain.systems.maelstrom.switchboard import Switchboard
-from splitbrain.systems.optimistic import WithoutTimestamps
+from splitbrain.systems.sessions import WithoutTimestamps
 
 _UNAVAILABLE: Final = 11
 

@@ -15,9 +15,9 @@ from redis.exceptions import ResponseError
 from splitbrain.checkers.transactions.evidence import Footprint
 from splitbrain.contracts.workload import Body, TxnOptions
 from splitbrain.errors import Definite, Undetermined
-from splitbrain.systems.optimistic import OptimisticTxn, WithoutTimestamps, pairs_of
 from splitbrain.systems.redis.line import Command, Line
 from splitbrain.systems.redis.outcome import outcome
+from splitbrain.systems.sessions import OptimisticTxn, WithoutTimestamps, pairs_of
 from splitbrain.systems.values import decoded, encoded
 
 T = TypeVar("T")
