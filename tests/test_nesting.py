@@ -18,7 +18,7 @@ from hypothesis import strategies as st
 from splitbrain.cli import main
 from splitbrain.env.nesting import DEPTH_MAX, NestedTooDeeply, check_json_depth, parse_toml
 from splitbrain.errors import MalformedFile, Undecodable
-from splitbrain.systems.values import decoded
+from splitbrain.systems.sessions import decoded
 
 DEPTHS = (300, 100_000)
 """The parsers accept the first depth, but later steps may not."""

@@ -20,7 +20,7 @@ from splitbrain.errors import Definite, NotInstalled, Undetermined
 from splitbrain.substrates.tools.programs import find_program
 from splitbrain.systems.existing_system import may_have_failed
 from splitbrain.systems.program import ON_THIS_MACHINE, ProgramSystem, outcome
-from splitbrain.systems.values import decoded, encoded
+from splitbrain.systems.sessions import decoded, encoded
 
 _STORAGE_HELP: Final = "nats: where streams are kept, file or memory"
 OPTIONS = {

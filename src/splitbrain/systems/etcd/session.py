@@ -7,7 +7,7 @@ from typing import Any
 import splitbrain.systems.etcd.etcd_pb2 as pb
 from splitbrain.errors import Definite
 from splitbrain.systems.etcd.member import Member
-from splitbrain.systems.values import decoded, encoded
+from splitbrain.systems.sessions import decoded, encoded
 
 
 class KvSession:

@@ -20,7 +20,7 @@ from splitbrain.systems.existing_system import (
     refuse_faults,
     refuse_value,
 )
-from splitbrain.systems.values import encoded
+from splitbrain.systems.sessions import encoded
 
 _PEER: Final = "peer"
 _SETTINGS: Final = "etcd.yaml"

@@ -18,8 +18,7 @@ from splitbrain.contracts.workload import Body, TxnOptions
 from splitbrain.errors import Definite, Undetermined
 from splitbrain.systems.etcd.member import Member
 from splitbrain.systems.etcd.session import change_of, end_of
-from splitbrain.systems.sessions import OptimisticTxn, WithoutTimestamps, pairs_of
-from splitbrain.systems.values import decoded
+from splitbrain.systems.sessions import OptimisticTxn, WithoutTimestamps, decoded, pairs_of
 
 T = TypeVar("T")
 

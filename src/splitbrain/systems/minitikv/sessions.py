@@ -18,7 +18,7 @@ from splitbrain.contracts.workload import Body, TxnOptions
 from splitbrain.env import Caller, Pacer
 from splitbrain.env.random import Stream
 from splitbrain.errors import Definite, RequestError, Undecodable
-from splitbrain.systems.values import decoded, encoded
+from splitbrain.systems.sessions import decoded, encoded
 
 T = TypeVar("T")
 

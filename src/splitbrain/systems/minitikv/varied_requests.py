@@ -15,7 +15,7 @@ from splitbrain.cluster.client.raw import RawClient
 from splitbrain.cluster.client.txn import Transaction
 from splitbrain.env.random import Stream
 from splitbrain.systems.minitikv.sessions import Compare, KvSession, SessionTxn, Values
-from splitbrain.systems.values import decoded, encoded
+from splitbrain.systems.sessions import decoded, encoded
 
 _RECENT_MAX = 8
 _OTHER_KEY_COUNTS = (0, 1, 1, 3)

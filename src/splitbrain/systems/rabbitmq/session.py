@@ -19,7 +19,7 @@ from splitbrain.errors import Definite, Undecodable, Undetermined
 from splitbrain.systems.rabbitmq.ledger import Ledger
 from splitbrain.systems.rabbitmq.outcome import outcome
 from splitbrain.systems.rabbitmq.settings import Version, release_of, version_of
-from splitbrain.systems.values import decoded, encoded
+from splitbrain.systems.sessions import decoded, encoded
 
 T = TypeVar("T")
 

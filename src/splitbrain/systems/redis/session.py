@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from splitbrain.errors import Definite
 from splitbrain.systems.redis.line import Line
-from splitbrain.systems.values import decoded, encoded
+from splitbrain.systems.sessions import decoded, encoded
 
 _ABSENT: Final = b""
 """Stands for an absent key in the script's arguments; no value is empty."""

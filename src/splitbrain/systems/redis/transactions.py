@@ -17,8 +17,13 @@ from splitbrain.contracts.workload import Body, TxnOptions
 from splitbrain.errors import Definite, Undetermined
 from splitbrain.systems.redis.line import Command, Line
 from splitbrain.systems.redis.outcome import outcome
-from splitbrain.systems.sessions import OptimisticTxn, WithoutTimestamps, pairs_of
-from splitbrain.systems.values import decoded, encoded
+from splitbrain.systems.sessions import (
+    OptimisticTxn,
+    WithoutTimestamps,
+    decoded,
+    encoded,
+    pairs_of,
+)
 
 T = TypeVar("T")
 

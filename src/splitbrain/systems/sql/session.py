@@ -5,9 +5,9 @@ from __future__ import annotations
 from typing import Any
 
 from splitbrain.errors import Definite
+from splitbrain.systems.sessions import decoded
 from splitbrain.systems.sql.connection import Connection
 from splitbrain.systems.sql.table import Table, text_of
-from splitbrain.systems.values import decoded
 
 
 class KvSession:

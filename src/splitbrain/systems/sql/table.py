@@ -7,7 +7,7 @@ from typing import Any, Final
 
 import msgspec
 
-from splitbrain.systems.values import encoded
+from splitbrain.systems.sessions import encoded
 
 _UNLIMITED: Final = 2**63 - 1
 

@@ -12,10 +12,9 @@ from typing import Any, TypeVar
 from splitbrain.checkers.transactions.evidence import Footprint
 from splitbrain.contracts.workload import Body, TxnOptions
 from splitbrain.errors import Definite, Undetermined
-from splitbrain.systems.sessions import WithoutTimestamps
+from splitbrain.systems.sessions import WithoutTimestamps, decoded
 from splitbrain.systems.sql.connection import Answer, Connection
 from splitbrain.systems.sql.table import Table, text_of
-from splitbrain.systems.values import decoded
 
 T = TypeVar("T")
 
