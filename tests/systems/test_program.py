@@ -33,7 +33,7 @@ from splitbrain.harness.workers import ClientWorker
 from splitbrain.runner import catalog
 from splitbrain.substrates.local import LocalSubstrate
 from splitbrain.substrates.real import testbed as real_testbed
-from splitbrain.systems.versioned import OTHER_VERSION, Versioned
+from splitbrain.systems.sessions import OTHER_VERSION, Versioned
 from tests.runs import run_info
 
 

@@ -14,8 +14,7 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.testbed import Links, Node, Program
 from splitbrain.errors import Definite, Undetermined
 from splitbrain.systems.program import ProgramSystem, outcome
-from splitbrain.systems.sessions import decoded, encoded
-from splitbrain.systems.versioned import OTHER_VERSION, Versioned
+from splitbrain.systems.sessions import OTHER_VERSION, Versioned, decoded, encoded
 
 _LAUNCH: Final = """echo "$1" >"$2/myid"
 PATH="$PATH:/usr/share/zookeeper/bin" exec zkServer.sh start-foreground "$3/zoo.cfg" """
