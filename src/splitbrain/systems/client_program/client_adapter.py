@@ -14,8 +14,12 @@ from splitbrain.env import Pacer
 from splitbrain.env.random import Random
 from splitbrain.errors import RequestError, Unsupported
 from splitbrain.systems.client_program.existing_system import ExistingSystemByProgram
-from splitbrain.systems.client_program.process import ClientProcess
-from splitbrain.systems.client_program.sessions import Clients, KvSession, TxnSession
+from splitbrain.systems.client_program.process import (
+    ClientProcess,
+    Clients,
+    KvSession,
+    TxnSession,
+)
 from splitbrain.systems.jsonlines import Ask
 
 OPTION: Final = "client-program"

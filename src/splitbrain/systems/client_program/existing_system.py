@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import Definite, HostError, RequestError, Undetermined
-from splitbrain.systems.client_program.sessions import Clients, KvSession, TxnSession
+from splitbrain.systems.client_program.process import Clients, KvSession, TxnSession
 from splitbrain.systems.endpoint_system import EndpointSystem, TrackedSystem, addresses_of
 from splitbrain.systems.existing_system import refuse_faults
 

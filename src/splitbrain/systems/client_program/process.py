@@ -1,13 +1,18 @@
-"""One process of a client program: requests on its standard input, replies on its standard output.
+"""The processes of a client program, and the sessions that they implement.
 
-It ends when its input is closed, which also happens when splitbrain is killed.  If it ends earlier, or
-prints anything but replies, the error shows the last lines of its standard error.
+A process reads requests from its standard input, and writes replies to its standard output.  It exits
+when its input is closed, which also happens when splitbrain is killed.  If it exits earlier, or prints
+anything but replies, the error shows the last lines of its standard error.
+
+A process lives as long as its session, which ends when the outcome of an operation is unknown.  So a
+program connects once, when it gets the address (``init``), and never has to reconnect.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+import itertools
 import os
 import signal
 from collections import deque
@@ -15,13 +20,27 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 from splitbrain.errors import HarnessError, HostError, Undetermined
-from splitbrain.systems.jsonlines import Message, NotAMessage, decode, encode
+from splitbrain.systems.jsonlines import (
+    Ask,
+    KvByMessages,
+    Message,
+    NotAMessage,
+    completed,
+    confirmed,
+    decode,
+    encode,
+)
+from splitbrain.systems.sessions import WholeTransactions
 
 _LINE_BYTES_MAX: Final = 1 << 24
 _LOG_LINES: Final = 10
 _LOG_CHARACTERS: Final = 300
 _EXIT_TIMEOUT_S: Final = 1.0
 _SHUTDOWN_S: Final = 0.5
+
+
+_START_S: Final = 4.0
+"""The time that a program may take to start, in addition to that for a reply."""
 
 
 class Ended(Exception):
@@ -160,3 +179,96 @@ def _signal_name(number: int) -> str:
         return signal.Signals(number).name
     except ValueError:
         return f"signal {number}"
+
+
+class Clients:
+    """Starts the processes of a run.
+
+    Args:
+        argv: the program.
+        timeout_s: for each reply.
+        login: environment variables by which it can log in.
+    """
+
+    def __init__(
+        self, argv: Sequence[str], timeout_s: float, login: Mapping[str, str] = {}
+    ) -> None:
+        self._argv = argv
+        self._login = login
+        self._timeout_s = timeout_s
+        self._client_numbers = itertools.count(1)
+        self._answered_types: set[str] = set()
+        """Request types that the program has answered: if it ends during another one, it crashed."""
+
+    async def open(self, node: str, addresses: Mapping[str, str]) -> tuple[ClientProcess, Ask]:
+        """Start a process, and send it the address of its node.
+
+        Raises:
+            Definite, Undetermined: it cannot connect to the node.
+            HarnessError: it does not follow the protocol.
+        """
+        name = f"c{next(self._client_numbers)}"
+        process = await ClientProcess.start(self._argv, name, self._login)
+
+        async def ask(body: Mapping[str, Any]) -> Mapping[str, Any]:
+            is_init = body["type"] == "init"
+            timeout_s = self._timeout_s + (_START_S if is_init else 0.0)
+            try:
+                answer = await process.ask(node, body, timeout_s)
+            except Ended as error:
+                if body["type"] not in self._answered_types:
+                    raise HarnessError(str(error)) from None
+                raise Undetermined("client-ended", str(error)) from None
+            self._answered_types.add(body["type"])
+            return answer
+
+        init = {
+            "type": "init",
+            "node_id": name,
+            "node_ids": list(addresses),
+            "address": addresses[node],
+            "addresses": dict(addresses),
+        }
+        try:
+            confirmed("init", await ask(init))
+        except BaseException:
+            await process.end()
+            raise
+        return process, ask
+
+
+class KvSession(KvByMessages):
+    """The vocabulary ``kv``; its process ends with it."""
+
+    def __init__(self, process: ClientProcess, ask: Ask, prefix: str = "") -> None:
+        super().__init__(ask, prefix)
+        self._process = process
+
+    async def close(self) -> None:
+        await self._process.end()
+
+
+class TxnSession(WholeTransactions):
+    """The vocabulary ``txn``; its process ends with it.
+
+    Args:
+        process: the program.
+        ask: sends it a request.
+        prefix: before each key.
+        changed: collects the keys that may have been changed.
+    """
+
+    system = "a client program"
+
+    def __init__(
+        self, process: ClientProcess, ask: Ask, prefix: str, changed: set[str] | None = None
+    ) -> None:
+        super().__init__(prefix, set() if changed is None else changed)
+        self._process = process
+        self._ask = ask
+
+    async def do(self, steps: list[list[Any]]) -> Sequence[Sequence[Any]]:
+        return completed(steps, await self._ask({"type": "txn", "txn": steps}))
+
+    async def close(self) -> None:
+        await self._process.end()
