@@ -1,8 +1,7 @@
 """Clients in any language: a user's program that speaks lines of JSON (``--client-program``)."""
 
 from splitbrain.contracts.option import Option
-from splitbrain.systems.client_program.client_adapter import OPTION
-from splitbrain.systems.client_program.existing_system import ClientProgramSystem
+from splitbrain.systems.client_program.client_adapter import OPTION, ClientProgramSystem
 
 SYSTEMS = {ClientProgramSystem.name: ClientProgramSystem}
 
