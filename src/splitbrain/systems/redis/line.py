@@ -1,4 +1,7 @@
-"""Connections: each command is sent once, and its outcome is classified strictly."""
+"""Connections to Redis: sending commands, finding the primary, and querying a server's settings.
+
+Each command is sent once.  A failure is definite only if the command certainly was not executed.
+"""
 
 from __future__ import annotations
 
@@ -51,6 +54,17 @@ Open = Callable[[], Awaitable[Connection]]
 _POLL_S: Final = 0.25
 _SENTINEL_TIMEOUT_S: Final = 0.5
 """After this time without an answer the next sentinel is asked."""
+
+
+_SETTING_NAMES: Final = (
+    "appendonly",
+    "appendfsync",
+    "save",
+    "min-replicas-to-write",
+    "min-replicas-max-lag",
+    "maxmemory",
+    "maxmemory-policy",
+)
 
 
 def outcome(error: RedisError) -> Definite | Undetermined:
@@ -222,7 +236,7 @@ async def _next_reply(connection: Connection) -> Any:
 
 
 class Guide:
-    """Finds the primary for the clients of one node, whose own sentinel is asked first.
+    """Finds the primary for the clients of one node, by querying the sentinels, its own first.
 
     Most client libraries subscribe to a sentinel, and leave the old primary after a failover even if it
     still answers.  Here the sentinel is polled a few times a second instead.
@@ -285,3 +299,45 @@ class Guide:
         finally:
             await client.aclose()
         return self._servers[f"{host}:{port}"]
+
+
+def info_of(reply: bytes) -> Mapping[str, str]:
+    r"""The fields of a reply to INFO.
+
+    >>> info_of(b"# Replication\r\nrole:master\r\nconnected_slaves:0\r\n")
+    {'role': 'master', 'connected_slaves': '0'}
+    """
+    lines = reply.decode().splitlines()
+    return dict(line.split(":", 1) for line in lines if ":" in line)
+
+
+def server_name(reply: bytes) -> str:
+    r"""The product and version in a reply to INFO SERVER.  Valkey also reports a Redis version.
+
+    >>> server_name(b"redis_version:7.2.4\r\nserver_name:valkey\r\nvalkey_version:8.1.3\r\n")
+    'Valkey 8.1.3'
+    """
+    info = info_of(reply)
+    for product in ("Valkey", "Dragonfly", "Redis"):
+        if version := info.get(f"{product.lower()}_version"):
+            return f"{product} {version}"
+    return ""
+
+
+async def settings_of(line: Line) -> Mapping[str, str]:
+    """The server's settings, and ``replicas``, their number; without those that it refuses to show.
+
+    Raises:
+        Definite: it does not answer.
+        Undetermined: likewise.
+    """
+    info, *replies = await line.ask_all(
+        [("INFO", "replication"), *(("CONFIG", "GET", name) for name in _SETTING_NAMES)]
+    )
+    settings = {}
+    if not isinstance(info, ResponseError):
+        settings["replicas"] = info_of(info).get("connected_slaves", "0")
+    for name, reply in zip(_SETTING_NAMES, replies, strict=True):
+        if not isinstance(reply, ResponseError) and reply:  # an old server may not know it
+            settings[name] = reply[1].decode()
+    return settings

@@ -15,10 +15,16 @@ from splitbrain.contracts.workload import Kv, Transactions
 from splitbrain.env.tasks import end_tasks
 from splitbrain.errors import Definite, Undetermined
 from splitbrain.systems.program import ProgramSystem, Running
-from splitbrain.systems.redis.line import Guide, Line, connected
+from splitbrain.systems.redis.line import (
+    Guide,
+    Line,
+    connected,
+    info_of,
+    server_name,
+    settings_of,
+)
 from splitbrain.systems.redis.node import PRIMARY
 from splitbrain.systems.redis.session import KvSession
-from splitbrain.systems.redis.settings import info_of, server_name, settings_of
 from splitbrain.systems.redis.transactions import TxnSession
 
 _QUERY_TIMEOUT_S: Final = 0.5
