@@ -11,7 +11,7 @@ from splitbrain.contracts.workload import Transactions
 from splitbrain.errors import Definite, HostError, RequestError, Undetermined
 from splitbrain.systems.endpoints import Endpoint, endpoints_of, secret_of, tls_of
 from splitbrain.systems.existing_system import ExistingSystem
-from splitbrain.systems.redis.line import Line, connected, server_name, settings_of
+from splitbrain.systems.redis.connection import Line, connected, server_name, settings_of
 from splitbrain.systems.redis.session import KvSession
 from splitbrain.systems.redis.transactions import TxnSession
 

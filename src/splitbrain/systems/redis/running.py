@@ -15,7 +15,7 @@ from splitbrain.contracts.workload import Kv, Transactions
 from splitbrain.env.tasks import end_tasks
 from splitbrain.errors import Definite, Undetermined
 from splitbrain.systems.program import ProgramSystem, Running
-from splitbrain.systems.redis.line import (
+from splitbrain.systems.redis.connection import (
     Guide,
     Line,
     connected,

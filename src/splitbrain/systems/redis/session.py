@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 from splitbrain.errors import Definite
-from splitbrain.systems.redis.line import Line
+from splitbrain.systems.redis.connection import Line
 from splitbrain.systems.sessions import decoded, encoded
 
 _ABSENT: Final = b""

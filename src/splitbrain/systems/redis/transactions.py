@@ -15,7 +15,7 @@ from redis.exceptions import ResponseError
 from splitbrain.checkers.transactions.evidence import Footprint
 from splitbrain.contracts.workload import Body, TxnOptions
 from splitbrain.errors import Definite, Undetermined
-from splitbrain.systems.redis.line import Command, Line, outcome
+from splitbrain.systems.redis.connection import Command, Line, outcome
 from splitbrain.systems.sessions import (
     OptimisticTxn,
     WithoutTimestamps,
