@@ -12,7 +12,7 @@ from splitbrain.errors import Definite, HostError, RequestError, Undetermined
 from splitbrain.systems.endpoints import Endpoint, endpoints_of, secret_of, tls_of
 from splitbrain.systems.existing_system import ExistingSystem
 from splitbrain.systems.redis.connection import Line, connected, server_name, settings_of
-from splitbrain.systems.redis.transactions import KvSession, TxnSession
+from splitbrain.systems.redis.sessions import KvSession, TxnSession
 
 _SCHEMES: Final = {"redis": 6379, "rediss": 6379}
 _PASSWORD: Final = "REDISCLI_AUTH"  # noqa: S105 - the variable that redis-cli reads
