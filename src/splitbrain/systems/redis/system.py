@@ -123,7 +123,7 @@ class Redis(DatabaseSystem):
             Unsupported: a fault that is impossible here.
         """
         need_driver("redis", "redis")
-        from splitbrain.systems.redis.existing_servers import servers_of
+        from splitbrain.systems.redis.running import servers_of
 
         refuse_value(spec, "read-from", "Redis", _READ_FROM)
         if servers_of(spec):
@@ -165,8 +165,7 @@ class Redis(DatabaseSystem):
     async def start(
         self, spec: TestSpec, testbed: Testbed, random: Random, pacer: Pacer
     ) -> RunningSystem:
-        from splitbrain.systems.redis.existing_servers import Servers
-        from splitbrain.systems.redis.running import Started
+        from splitbrain.systems.redis.running import Servers, Started
 
         if "endpoints" in spec.options:
             return Servers(spec, self.op_timeout_s(spec))
