@@ -23,18 +23,15 @@ from splitbrain.systems.existing_system import (
 )
 from splitbrain.systems.program import need_driver, refuse_existing_containers
 from splitbrain.systems.redis import node as nodes
-from splitbrain.systems.redis.causes import explanation
 
 _READ_FROM: Final = ("leader", "eventual")
 _SETTINGS: Final = ("appendfsync", "min-replicas-to-write", "min-replicas-max-lag")
 """Options that are settings of the server, by the same names."""
-
 _NOT_CAUSED_BY_LOSS: Final = frozenset({
     "duplicate", "failed-write-visible", "garbage-read", "node-crash", "phantom-element", "undecodable",
     "write-applied-twice",
 })  # fmt: skip
 """Kinds of anomalies that a lost write does not explain."""
-
 OPTIONS = {
     "appendfsync": Option(
         words=(
@@ -189,3 +186,46 @@ def _initial_settings(spec: TestSpec) -> Mapping[str, str]:
     options = values_of(OPTIONS, spec.options)
     settings = {name: str(options[name]) for name in _SETTINGS}
     return {**settings, "appendonly": "yes", "replicas": str(len(spec.nodes) - 1)}
+
+
+def explanation(settings: Mapping[str, str], *, killed: bool) -> str:
+    """Why a server with these settings may lose acknowledged writes; empty if it should not.
+
+    Args:
+        settings: those of the server.
+        killed: whether the server may have been killed.
+
+    >>> explanation({"replicas": "0", "appendonly": "yes", "appendfsync": "everysec"}, killed=True)
+    'with appendfsync=everysec Redis acknowledges writes that are not yet on the disk'
+    """
+    policy = settings.get("maxmemory-policy", "")
+    if policy.startswith("allkeys") and settings.get("maxmemory", "0") != "0":
+        return f"Redis removes keys when its memory is full (maxmemory-policy={policy})"
+    if settings.get("replicas", "0") != "0":
+        return _by_failover(settings)
+    if not killed:
+        return ""
+    if settings.get("appendonly") == "no":
+        lost_data = (
+            "all writes after its last snapshot" if settings.get("save") else "everything"
+        )
+        return f"without an append-only file (appendonly=no) a server that is killed loses {lost_data}"
+    if settings.get("appendfsync", "always") != "always":
+        return (
+            f"with appendfsync={settings['appendfsync']} Redis acknowledges writes that are not yet "
+            "on the disk"
+        )
+    return ""
+
+
+def _by_failover(settings: Mapping[str, str]) -> str:
+    cause = "Redis acknowledges a write before its replicas have it, so the next primary may lack it"
+    min_replicas = settings.get("min-replicas-to-write")
+    if min_replicas is None:
+        return cause
+    if min_replicas == "0":
+        return f"{cause} (min-replicas-to-write=0)"
+    return (
+        f"{cause}; min-replicas-to-write={min_replicas} only requires so many replicas to have "
+        f"answered in the last {settings.get('min-replicas-max-lag')} s (min-replicas-max-lag)"
+    )
