@@ -24,9 +24,14 @@ from splitbrain.substrates.tools.programs import find_program
 from splitbrain.systems.existing_system import DatabaseSystem, refuse_faults, refuse_value
 from splitbrain.systems.mysql.causes import cause_of, reads_wait
 from splitbrain.systems.mysql.endpoints import Server, servers_of
-from splitbrain.systems.mysql.galera import GALERA_PORTS, Cluster, galera_settings
 from splitbrain.systems.mysql.launch import JOIN, USER, command
-from splitbrain.systems.mysql.replicas import Replicas, replica_settings
+from splitbrain.systems.mysql.replicas import (
+    GALERA_PORTS,
+    Cluster,
+    Replicas,
+    galera_settings,
+    replica_settings,
+)
 from splitbrain.systems.program import (
     ON_THIS_MACHINE,
     need_driver,
