@@ -27,8 +27,8 @@ from splitbrain.errors import Definite, Undetermined
 from splitbrain.substrates.tools.programs import find_program
 from splitbrain.systems.mysql.endpoints import Server
 from splitbrain.systems.mysql.launch import JOIN, USER, command
-from splitbrain.systems.mysql.replicas import GALERA_PORTS as PORTS
-from splitbrain.systems.mysql.replicas import galera_settings as settings_of
+from splitbrain.systems.mysql.replication import GALERA_PORTS as PORTS
+from splitbrain.systems.mysql.replication import galera_settings as settings_of
 from splitbrain.systems.sql.connection import Connection
 from splitbrain.systems.sql.own import SqlSystem
 from splitbrain.systems.sql.own import _Connection as OwnConnection

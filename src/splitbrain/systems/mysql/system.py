@@ -25,7 +25,7 @@ from splitbrain.systems.existing_system import DatabaseSystem, refuse_faults, re
 from splitbrain.systems.mysql.causes import cause_of, reads_wait
 from splitbrain.systems.mysql.endpoints import Server, servers_of
 from splitbrain.systems.mysql.launch import JOIN, USER, command
-from splitbrain.systems.mysql.replicas import (
+from splitbrain.systems.mysql.replication import (
     GALERA_PORTS,
     Cluster,
     Replicas,
