@@ -21,8 +21,12 @@ from splitbrain.env import Pacer
 from splitbrain.env.random import Random
 from splitbrain.errors import RequestError, Unsupported
 from splitbrain.substrates.tools.programs import find_program
-from splitbrain.systems.existing_system import DatabaseSystem, refuse_faults, refuse_value
-from splitbrain.systems.mysql.causes import cause_of, reads_wait
+from splitbrain.systems.existing_system import (
+    DatabaseSystem,
+    may_have_failed,
+    refuse_faults,
+    refuse_value,
+)
 from splitbrain.systems.mysql.endpoints import Server, servers_of
 from splitbrain.systems.mysql.launch import JOIN, USER, command
 from splitbrain.systems.mysql.replication import (
@@ -37,13 +41,25 @@ from splitbrain.systems.program import (
     need_driver,
     refuse_existing_containers,
 )
-from splitbrain.systems.sql.causes import by_isolation, isolation_of
+from splitbrain.systems.sql.causes import SINGLE_KEYS, by_isolation, is_late, isolation_of, says
 from splitbrain.systems.sql.fault_model import FAULT_MODEL
 from splitbrain.systems.sql.running import ExistingServers, Started
 
+_FORBIDDEN_BY_SNAPSHOTS: Final = frozenset(
+    {
+        "G-single",
+        "G-nonadjacent",
+        "lost-update",
+        "dirty-update",
+        "fractured-read",
+        "wrong-total",
+    }
+)
+"""Kinds that snapshot isolation forbids, and that occur without replication lag."""
+
+
 _REJOIN_S: Final = 5.0
 """About how long a killed node takes to be synced again."""
-
 _ISOLATION: Final[Mapping[str, str]] = {
     "serializable": "serializable",
     "repeatable-read": "snapshot-isolation",
@@ -55,7 +71,6 @@ _ISOLATION: Final[Mapping[str, str]] = {
 According to the manual, all reads of a transaction at repeatable read use the snapshot of the first
 one. That is snapshot isolation, which needs ``innodb_snapshot_isolation``.
 """
-
 OPTIONS = {
     "innodb-snapshot-isolation": Option(
         words="mysql, started by the test: on refuses to change rows that are newer than the "
@@ -83,8 +98,6 @@ OPTIONS = {
         one_of=("on", "off"),
     ),
 }
-
-
 _GALERA: Final = "galera"
 _REPLICATION: Final = ("asynchronous", "semi-synchronous", _GALERA)
 _READ_FROM: Final = ("leader", "eventual")
@@ -281,3 +294,91 @@ class MySql(DatabaseSystem):
             return Replicas(self, spec, testbed, DIALECT, connect, self._server)
         running_class = Cluster if replication else Started
         return running_class(self, spec, testbed, DIALECT, connect)
+
+
+def cause_of(
+    spec: TestSpec, kind: str, replication: str, settings: Mapping[str, str] | None = None
+) -> str:
+    """Why servers may show an anomaly of that kind; empty if no setting explains it.
+
+    Args:
+        spec: the test.
+        kind: of the anomaly.
+        replication: of the servers that the test started; empty for a single or an existing one.
+        settings: those of the servers; None if they are unknown, as in old runs.
+
+    >>> option = {"isolation": "repeatable-read"}
+    >>> spec = TestSpec(workload="mini", vocabulary="txn", options=option)
+    >>> cause_of(spec, "lost-update", "", {"innodb_snapshot_isolation": "OFF"})[:56]
+    'without innodb_snapshot_isolation a transaction changes '
+    >>> cause_of(spec, "lost-update", "", {"innodb_snapshot_isolation": "ON"})
+    ''
+    """
+    options = spec.options
+    if settings is None:
+        settings = {} if "endpoints" in options else _initial_settings(spec, replication)
+    if is_late(kind):
+        if says(settings, "wsrep_on", "ON") and not reads_wait(settings["wsrep_sync_wait"]):
+            return (
+                f"with wsrep_sync_wait={settings['wsrep_sync_wait']} a Galera node answers "
+                "reads before it has applied the latest commits of the other nodes"
+            )
+        if replication not in ("", "galera") and options.get("read-from") == "eventual":
+            return "read-from=eventual reads from replicas, which lag behind the primary"
+    synced_late = says(settings, "innodb_flush_log_at_trx_commit", "2")
+    if kind in SINGLE_KEYS and synced_late and may_have_failed(spec, "power"):
+        return (
+            "with innodb_flush_log_at_trx_commit=2 a commit is acknowledged before it is on disk, "
+            "and a loss of power may take it"
+        )
+    unsynced_log = says(settings, "log_bin", "ON") and says(settings, "sync_binlog", "0")
+    if kind in SINGLE_KEYS and unsynced_log and may_have_failed(spec, "power"):
+        return (
+            "with sync_binlog=0 the binary log is not synced, and after a loss of power commits that "
+            "it lacks are rolled back"
+        )
+    may_have_ended = may_have_failed(spec, "kill", "power", "disk-error", "disk-full")
+    if kind in SINGLE_KEYS and not replication and may_have_ended:
+        if says(settings, "innodb_flush_log_at_trx_commit", "0"):
+            return (
+                "with innodb_flush_log_at_trx_commit=0 a commit is acknowledged before it is "
+                "written to the log, and a kill may lose it"
+            )
+        if says(settings, "log_bin", "OFF"):
+            return (
+                "without its binary log (log_bin=OFF) other transactions see a commit before "
+                "it is on disk, and a kill or a failed sync may lose it"
+            )
+    repeatable_read = spec.vocabulary == "txn" and options.get("isolation") == "repeatable-read"
+    if (
+        repeatable_read
+        and kind in _FORBIDDEN_BY_SNAPSHOTS
+        and says(settings, "innodb_snapshot_isolation", "OFF")
+    ):
+        return (
+            "without innodb_snapshot_isolation a transaction changes rows that others have "
+            "committed since its snapshot"
+        )
+    return ""
+
+
+def reads_wait(sync_wait: object) -> bool:
+    """Whether the bit mask ``wsrep_sync_wait`` lets reads wait; its other bits are for writes and SHOW.
+
+    >>> reads_wait(1), reads_wait("7"), reads_wait(6)
+    (True, True, False)
+    """
+    return bool(int(str(sync_wait)) & 1)
+
+
+def _initial_settings(spec: TestSpec, replication: str) -> Mapping[str, str]:
+    """The settings of MariaDB 10.11 as the test's options make them."""
+    options = spec.options
+    return {
+        "innodb_snapshot_isolation": str(
+            options.get("innodb-snapshot-isolation", "off")
+        ).upper(),
+        "log_bin": str(options.get("log-bin", "off")).upper(),
+        "wsrep_on": "ON" if replication == "galera" else "OFF",
+        "wsrep_sync_wait": str(options.get("wsrep-sync-wait", 0)),
+    }
