@@ -130,7 +130,7 @@ class Postgres(DatabaseSystem):
             Unsupported: a fault or substrate that is impossible here.
         """
         need_driver("psycopg", "postgres")
-        from splitbrain.systems.postgres.endpoints import endpoints_of
+        from splitbrain.systems.postgres.session import endpoints_of
 
         if endpoints_of(spec):
             refuse_faults(spec)
@@ -166,9 +166,13 @@ class Postgres(DatabaseSystem):
     async def start(
         self, spec: TestSpec, testbed: Testbed, random: Random, pacer: Pacer
     ) -> RunningSystem:
-        from splitbrain.systems.postgres.endpoints import endpoints_of, place_of
         from splitbrain.systems.postgres.replicated import Replicated
-        from splitbrain.systems.postgres.session import DIALECT, Connection
+        from splitbrain.systems.postgres.session import (
+            DIALECT,
+            Connection,
+            endpoints_of,
+            place_of,
+        )
 
         timeout_s = self.op_timeout_s(spec)
         urls = endpoints_of(spec)
