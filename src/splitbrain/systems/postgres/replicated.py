@@ -1,21 +1,229 @@
-"""A primary and its standbys that the test has started: clients use the current primary."""
+"""A primary and its standbys: monitors them, and carries out what ``failover`` decides.
+
+Orders to a running server are SQL.  To take a copy of another's data a server has to be stopped, so
+that order is a file, which its parent (``launch.ManagedServer``) reads.  A node that is down finds the
+file when it is started.
+"""
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import json
+import time
 from collections.abc import Mapping, Sequence
-from typing import Final
+from typing import Any, Final
+
+import psycopg
+from psycopg import sql
 
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.testbed import Testbed
-from splitbrain.systems.postgres.failover import Group
+from splitbrain.contracts.testbed import Node, Testbed
+from splitbrain.errors import Definite, Undetermined
+from splitbrain.systems.postgres.failover import (
+    Copy,
+    Group,
+    Promote,
+    ServerStatus,
+    Step,
+    begin,
+    decide,
+)
 from splitbrain.systems.postgres.launch import USER
-from splitbrain.systems.postgres.members import Members
 from splitbrain.systems.postgres.session import DIALECT, Connection
 from splitbrain.systems.program import ProgramSystem
 from splitbrain.systems.sql import replicated
+from splitbrain.systems.sql.connection import Answer
+
+_POLL_S: Final = 0.1
+_SEGMENT_BITS: Final = 24
+"""A segment of the log has 16 MB."""
+_IDLE_S: Final = 0.25
+"""After so long without progress a standby that follows no node has retried reading more than once."""
+_INCOMPLETE_IDLE_S: Final = 1.0
+"""The same if the last record that it received seems to be incomplete."""
+
+_STATUS_QUERY: Final = """SELECT current_setting('splitbrain.copy')::int,
+    pg_is_in_recovery(),
+    current_setting('primary_conninfo'),
+    EXISTS (SELECT FROM pg_stat_wal_receiver WHERE status = 'streaming'),
+    (SELECT count(*) FROM pg_stat_replication
+        WHERE state = 'streaming' AND application_name <> 'pg_basebackup'),
+    (SELECT min(substr(name, 9)) FROM pg_ls_waldir() WHERE length(name) = 24),
+    EXISTS (SELECT FROM pg_stat_wal_receiver),
+    (SELECT wait_event FROM pg_stat_activity WHERE backend_type = 'startup'),
+    coalesce(pg_last_wal_receive_lsn() - '0/0', 0)::bigint,
+    coalesce(pg_last_wal_replay_lsn() - '0/0', 0)::bigint"""
+_FOLLOW: Final = "ALTER SYSTEM SET primary_conninfo = {}"
+_RELOAD: Final = "SELECT pg_reload_conf()"
+_PROMOTE: Final = "SELECT CASE WHEN pg_is_in_recovery() THEN pg_promote(false) END"
+
 
 _READY_POLL_S: Final = 0.05
+
+
+class Members:
+    """The component that decides which server is the primary.
+
+    Args:
+        nodes: where the servers live.
+        servers: the connection string of each node's server, for the test.
+        sources: for each node the connection strings by which it reaches the others.
+    """
+
+    def __init__(
+        self,
+        group: Group,
+        nodes: Mapping[str, Node],
+        servers: Mapping[str, str],
+        sources: Mapping[str, Mapping[str, str]],
+    ) -> None:
+        self._group = group
+        self._members = {
+            name: _Member(node, servers[name], sources[name], group.patience_s)
+            for name, node in nodes.items()
+        }
+        self._lead, self._first_steps = begin(group, time.monotonic())
+        self._tasks: list[asyncio.Task[None]] = []
+
+    @property
+    def leader(self) -> str:
+        """The node whose server is the primary, or is being promoted."""
+        return self._lead.leader
+
+    def leads(self) -> bool:
+        """Whether the primary accepts writes."""
+        status = self._members[self.leader].status
+        return status is not None and not status.standby
+
+    def whole(self) -> bool:
+        """Whether all standbys stream from the primary."""
+        status = self._members[self.leader].status
+        return self.leads() and status is not None and status.standbys == len(self._members) - 1
+
+    async def start(self) -> None:
+        """Write the first orders, which the nodes find when they start, and begin to watch them."""
+        for name, step in self._first_steps.items():
+            await self._members[name].execute(step)
+        loop = asyncio.get_running_loop()
+        self._tasks = [loop.create_task(member.run()) for member in self._members.values()]
+        self._tasks.append(loop.create_task(self._decide()))
+
+    async def _decide(self) -> None:
+        while True:
+            statuses = {name: member.status for name, member in self._members.items()}
+            answers = {name: status for name, status in statuses.items() if status is not None}
+            self._lead, steps = decide(self._group, self._lead, answers, time.monotonic())
+            for name, step in steps.items():
+                self._members[name].set_step(step)
+            await asyncio.sleep(_POLL_S)
+
+    async def close(self) -> None:
+        for task in self._tasks:
+            task.cancel()
+        results = await asyncio.gather(*self._tasks, return_exceptions=True)
+        for member in self._members.values():
+            await member.close()
+        for error in results:
+            if isinstance(error, Exception):
+                raise error
+
+
+class _Member:
+    """One server: executes its orders one by one, and polls its status.
+
+    Attributes:
+        status: the latest; None if it does not answer, or has yet to execute an order.
+    """
+
+    def __init__(
+        self, node: Node, server: str, sources: Mapping[str, str], timeout_s: float
+    ) -> None:
+        self.status: ServerStatus | None = None
+        self._node = node
+        self._server = server
+        self._sources = {"": "", **sources}
+        self._timeout_s = timeout_s
+        self._connection: Connection | None = None
+        self._step: Step | None = None
+        self._log_state: list[Any] = []
+        self._log_since_s = 0.0
+
+    def set_step(self, step: Step) -> None:
+        """Set the next order, which replaces one that was not yet executed."""
+        self._step, self.status = step, None
+
+    async def run(self) -> None:
+        """Execute orders and poll the status, until cancelled."""
+        while True:
+            step, status = self._step, None
+            try:
+                if step is not None:
+                    await self.execute(step)
+                    if self._step is step:
+                        self._step = None
+                status = await self._read_status()
+            except (Definite, Undetermined):
+                await self.close()
+            if self._step is None:
+                self.status = status
+            await asyncio.sleep(_POLL_S)
+
+    async def execute(self, step: Step) -> None:
+        if isinstance(step, Copy):
+            order = {"copy": step.number, "source": self._sources[step.leader]}
+            await self._node.put(f"{self._node.data_dir}/order", json.dumps(order).encode())
+        elif isinstance(step, Promote):
+            await self._ask(_PROMOTE)
+        else:
+            await self._ask(sql.SQL(_FOLLOW).format(sql.Literal(self._sources[step.leader])))
+            await self._ask(_RELOAD)
+            self._log_state = []  # earlier positions do not count after this order
+
+    async def _ask(self, statement: str | sql.Composed) -> Answer:
+        if self._connection is None:
+            self._connection = await Connection.open(self._server, self._timeout_s)
+        return await self._connection.ask(statement)
+
+    async def _read_status(self) -> ServerStatus:
+        ((copy, standby, source, receives, standbys, oldest, *log_state),) = (
+            await self._ask(_STATUS_QUERY)
+        ).rows
+        if log_state != self._log_state:
+            self._log_state, self._log_since_s = log_state, time.monotonic()
+        names = (
+            name
+            for name, connection_string in self._sources.items()
+            if connection_string == source
+        )
+        return ServerStatus(
+            copy=copy,
+            standby=standby,
+            follows=next(names, "?"),
+            receives=receives,
+            oldest=int(oldest[:8] + oldest[-2:], 16),
+            reached=log_state[-1] >> _SEGMENT_BITS,
+            end=self._log_end() if standby and not source else None,
+            standbys=standbys,
+        )
+
+    def _log_end(self) -> int | None:
+        """The end of the log of a standby that follows no node, once it has replayed all of it."""
+        receiver, waits_for, received, replayed = self._log_state
+        idle_s = time.monotonic() - self._log_since_s
+        if receiver or waits_for != "RecoveryRetrieveRetryInterval":
+            return None
+        return (
+            replayed
+            if idle_s > (_IDLE_S if replayed >= received else _INCOMPLETE_IDLE_S)
+            else None
+        )
+
+    async def close(self) -> None:
+        if self._connection is not None:
+            connection, self._connection = self._connection, None
+            with contextlib.suppress(psycopg.Error):
+                await connection.close()
 
 
 class Replicated(replicated.Replicated):
