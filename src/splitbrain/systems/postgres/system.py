@@ -13,6 +13,7 @@ from itertools import cycle
 from pathlib import Path
 from typing import Final
 
+from splitbrain.checkers.kind_order import NODE_CRASH
 from splitbrain.contracts.fault import DISK_FAULTS, Fault, Limit
 from splitbrain.contracts.option import Option, values_of
 from splitbrain.contracts.spec import TestSpec
@@ -22,9 +23,13 @@ from splitbrain.env import Pacer
 from splitbrain.env.random import Random
 from splitbrain.errors import NotInstalled, Unsupported
 from splitbrain.systems import failover
-from splitbrain.systems.existing_system import DatabaseSystem, refuse_faults, refuse_value
+from splitbrain.systems.existing_system import (
+    DatabaseSystem,
+    may_have_failed,
+    refuse_faults,
+    refuse_value,
+)
 from splitbrain.systems.postgres import launch
-from splitbrain.systems.postgres.causes import cause_of
 from splitbrain.systems.postgres.failover import Group, settings_of
 from splitbrain.systems.postgres.launch import PASSWORD, USER
 from splitbrain.systems.program import (
@@ -32,7 +37,7 @@ from splitbrain.systems.program import (
     need_driver,
     refuse_existing_containers,
 )
-from splitbrain.systems.sql.causes import by_isolation, isolation_of
+from splitbrain.systems.sql.causes import by_isolation, is_late, isolation_of, says
 from splitbrain.systems.sql.fault_model import FAULT_MODEL
 from splitbrain.systems.sql.running import ExistingServers, Started
 
@@ -43,11 +48,9 @@ _ISOLATION: Final[Mapping[str, str]] = {
     "read-uncommitted": "read-committed",
 }
 """PostgreSQL's isolation levels, each with the consistency model that it promises."""
-
 _REPLICATION: Final = ("synchronous", "asynchronous")
 _READ_FROM: Final = ("leader", "eventual")
 """Which server is read from: the primary, or that of the client's node, which may be stale."""
-
 OPTIONS = {
     "synchronous-commit": Option(
         words=(
@@ -231,3 +234,42 @@ def find_binaries(*, several: bool = False) -> str:
         raise NotInstalled(str(error)) from None
     except launch.TooOld as error:
         raise Unsupported(str(error)) from None
+
+
+def cause_of(spec: TestSpec, kind: str, settings: Mapping[str, str]) -> str:
+    """Why servers with these settings may show an anomaly of that kind; empty if none explains it.
+
+    >>> spec = TestSpec(workload="register", nemesis=("kill",), nodes=("n1",))
+    >>> cause_of(spec, "lost-write", {"synchronous_commit": "off"})
+    'with synchronous_commit=off a commit is acknowledged before it is on disk, and a kill may lose it'
+    >>> cause_of(spec, "lost-write", {"synchronous_commit": "on"})
+    ''
+    """
+    may_lose_unsynced = says(settings, "fsync", "off") and may_have_failed(spec, "power")
+    if may_lose_unsynced and kind == NODE_CRASH:
+        return "with fsync=off a crash of the machine may damage the database"
+    if not is_late(kind):
+        return ""
+    if len(spec.nodes) > 1 and spec.options.get("read-from") == "eventual":
+        return "read-from=eventual reads from standbys, which lag behind the primary"
+    existing = "endpoints" in spec.options
+    if existing and says(settings, "in_hot_standby", "on"):
+        return "one of the servers is a standby, which lags behind the primary"
+    if says(settings, "synchronous_commit", "off") and may_have_failed(spec, "kill", "power"):
+        return (
+            "with synchronous_commit=off a commit is acknowledged before it is on disk, and "
+            "a kill may lose it"
+        )
+    has_standbys = len(spec.nodes) > 1 or existing
+    if has_standbys and may_have_failed(spec, "kill", "pause", "partition", "one-way"):
+        for name, value in (("synchronous_standby_names", ""), ("synchronous_commit", "local")):
+            if says(settings, name, value):
+                return (
+                    f"with {name}={value or chr(39) * 2} a commit waits for no standby, and a "
+                    "standby that is promoted may lack it"
+                )
+    if may_lose_unsynced:
+        return (
+            "with fsync=off a commit may not be on disk, and a crash of the machine may lose it"
+        )
+    return ""
