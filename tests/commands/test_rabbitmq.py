@@ -26,10 +26,13 @@ aiormq = pytest.importorskip("aiormq", reason="pip install 'splitbrain[rabbitmq]
 
 from splitbrain.systems.endpoints import endpoints_of  # noqa: E402
 from splitbrain.systems.rabbitmq.ledger import Ledger  # noqa: E402
-from splitbrain.systems.rabbitmq.outcome import outcome  # noqa: E402
 from splitbrain.systems.rabbitmq.running import PASSWORD  # noqa: E402
 from splitbrain.systems.rabbitmq.running import ExistingBrokers as GivenBrokers  # noqa: E402
-from splitbrain.systems.rabbitmq.session import Broker, Session  # noqa: E402
+from splitbrain.systems.rabbitmq.session import (  # noqa: E402
+    Broker,
+    Session,
+    outcome,  # noqa: E402
+)
 from splitbrain.systems.rabbitmq.settings import refuse_version, settings_of  # noqa: E402
 from splitbrain.systems.rabbitmq.system import RabbitMQ, member_name  # noqa: E402
 

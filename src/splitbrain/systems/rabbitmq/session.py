@@ -12,23 +12,50 @@ import aiormq
 import msgspec
 from aiormq.abc import AbstractChannel
 from aiormq.connection import TransportFactory
+from aiormq.exceptions import (
+    AMQPChannelError,
+    AMQPConnectionError,
+    ChannelInvalidStateError,
+    DeliveryError,
+    PublishError,
+)
 from yarl import URL
 
 from splitbrain.contracts.workload import Taken
 from splitbrain.errors import Definite, Undecodable, Undetermined
 from splitbrain.systems.rabbitmq.ledger import Ledger
-from splitbrain.systems.rabbitmq.outcome import outcome
 from splitbrain.systems.rabbitmq.settings import Version, release_of, version_of
 from splitbrain.systems.sessions import decoded, encoded
 
 T = TypeVar("T")
-
 HEARTBEAT_S: Final = 2
 """After twice as long without a heartbeat the broker closes the connection."""
-
 _PERSISTENT: Final = 2
 _DELIVERY_LIMIT_SINCE: Final = (4,)
 """Since this version a quorum queue by default drops a message that was requeued 20 times."""
+
+
+def outcome(error: BaseException) -> Definite | Undetermined:
+    """The exception for a failed call.
+
+    A message that the broker *returns* was not routed to any queue.  After a *nack* the outcome is
+    unknown: the broker sends it when the queue's process has ended, and then a mirror may have the
+    message.
+
+    >>> outcome(AMQPConnectionError("Server connection reset"))
+    Undetermined('connection-lost: Server connection reset')
+    """
+    detail = " ".join(str(error).split())
+    if isinstance(error, PublishError):
+        return Definite("no-queue", detail)
+    if isinstance(error, DeliveryError):
+        return Undetermined("nacked", detail)
+    if isinstance(error, AMQPChannelError):
+        return Undetermined("refused", detail)
+    if isinstance(error, AMQPConnectionError | ChannelInvalidStateError | OSError):
+        return Undetermined("connection-lost", detail)
+    return Undetermined("unknown-error", f"{type(error).__name__}: {detail}")
+
 
 # The failed operation reports why a connection ended.
 logging.getLogger("aiormq").addHandler(logging.NullHandler())
