@@ -17,9 +17,8 @@ from splitbrain.errors import Definite, HostError, NodeFailed, Undetermined
 from splitbrain.systems.endpoints import Endpoint, secret_of, tls_of
 from splitbrain.systems.existing_system import ExistingSystem
 from splitbrain.systems.program import Prefixed, ProgramSystem, Running
-from splitbrain.systems.rabbitmq.ledger import Ledger
 from splitbrain.systems.rabbitmq.options import OPTIONS, member_name
-from splitbrain.systems.rabbitmq.session import Broker, Session
+from splitbrain.systems.rabbitmq.session import Broker, Ledger, Session
 from splitbrain.systems.rabbitmq.settings import (
     Version,
     logged_version,

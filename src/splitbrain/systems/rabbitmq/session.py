@@ -5,7 +5,9 @@ from __future__ import annotations
 import asyncio
 import logging
 import ssl
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections import Counter
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from typing import Any, Final, TypeVar
 
 import aiormq
@@ -23,9 +25,11 @@ from yarl import URL
 
 from splitbrain.contracts.workload import Taken
 from splitbrain.errors import Definite, Undecodable, Undetermined
-from splitbrain.systems.rabbitmq.ledger import Ledger
 from splitbrain.systems.rabbitmq.settings import Version, release_of, version_of
 from splitbrain.systems.sessions import decoded, encoded
+
+_POLL_S: Final = 0.05
+
 
 T = TypeVar("T")
 HEARTBEAT_S: Final = 2
@@ -33,6 +37,49 @@ HEARTBEAT_S: Final = 2
 _PERSISTENT: Final = 2
 _DELIVERY_LIMIT_SINCE: Final = (4,)
 """Since this version a quorum queue by default drops a message that was requeued 20 times."""
+
+
+class Ledger:
+    """The queues, and until when clients may hold messages of them.
+
+    The broker requeues an unacknowledged message only when it notices that its consumer is gone.  Until
+    then the queue looks empty, but is not.
+
+    Args:
+        notices_s: how long the broker needs at most to notice that a client is gone.
+
+    Attributes:
+        queues: all that were ever declared.
+    """
+
+    def __init__(self, notices_s: float) -> None:
+        self.queues: set[str] = set()
+        self._notices_s = notices_s
+        self._takes_in_flight: Counter[str] = Counter()
+        self._requeued_by_s: dict[str, float] = {}
+
+    @contextmanager
+    def taking(self, queue: str) -> Iterator[None]:
+        """Wraps the taking of messages: after an error the client may still hold one."""
+        self._takes_in_flight[queue] += 1
+        try:
+            yield
+        except BaseException as error:
+            if not (isinstance(error, Definite) and error.code == "empty"):
+                now = asyncio.get_running_loop().time()
+                self._requeued_by_s[queue] = now + self._notices_s
+            raise
+        finally:
+            self._takes_in_flight[queue] -= 1
+
+    async def given_back(self, queue: str) -> None:
+        """Wait until no client holds messages of the queue."""
+        loop = asyncio.get_running_loop()
+        while True:
+            remaining_s = self._requeued_by_s.get(queue, 0.0) - loop.time()
+            if remaining_s <= 0 and not self._takes_in_flight[queue]:
+                return
+            await asyncio.sleep(max(remaining_s, _POLL_S))
 
 
 def outcome(error: BaseException) -> Definite | Undetermined:

@@ -206,9 +206,8 @@ class RabbitMQ(DatabaseSystem):
     async def start(
         self, spec: TestSpec, testbed: Testbed, random: Random, pacer: Pacer
     ) -> RunningSystem:
-        from splitbrain.systems.rabbitmq.ledger import Ledger
         from splitbrain.systems.rabbitmq.running import Cluster, ExistingBrokers
-        from splitbrain.systems.rabbitmq.session import HEARTBEAT_S, Broker
+        from splitbrain.systems.rabbitmq.session import HEARTBEAT_S, Broker, Ledger
 
         options = values_of(OPTIONS, spec.options)
         broker = Broker(
