@@ -9,7 +9,7 @@ outcome.py    which errors mean that an operation has certainly failed
 ledger.py     the queues, and their unacknowledged messages, of all clients
 """
 
-from splitbrain.systems.rabbitmq.options import OPTIONS
+from splitbrain.systems.rabbitmq.settings import OPTIONS
 from splitbrain.systems.rabbitmq.system import RabbitMQ
 
 SYSTEMS = {"rabbitmq": RabbitMQ}

@@ -17,11 +17,12 @@ from splitbrain.errors import Definite, HostError, NodeFailed, Undetermined
 from splitbrain.systems.endpoints import Endpoint, secret_of, tls_of
 from splitbrain.systems.existing_system import ExistingSystem
 from splitbrain.systems.program import Prefixed, ProgramSystem, Running
-from splitbrain.systems.rabbitmq.options import OPTIONS, member_name
 from splitbrain.systems.rabbitmq.session import Broker, Ledger, Session
 from splitbrain.systems.rabbitmq.settings import (
+    OPTIONS,
     Version,
     logged_version,
+    member_name,
     refuse_version,
     settings_of,
 )

@@ -1,4 +1,4 @@
-"""The version and settings of a broker, and which versions do not support a test's options.
+"""The options of RabbitMQ, the version and settings of a broker, and which of them fit together.
 
 AMQP returns the version.  The settings need an Erlang process on the node of a broker.
 """
@@ -9,6 +9,8 @@ import re
 from collections.abc import Mapping
 from typing import Any, Final
 
+from splitbrain.contracts.option import Option
+from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.testbed import Node
 from splitbrain.errors import HostError
 
@@ -32,6 +34,32 @@ Mirrored = lists:any(fun(Policy) -> proplists:is_defined(<<"ha-mode">>, Policy) 
 io:format("partition-handling=~w~nmirrored=~w~n", [Handling, Mirrored]),
 halt().
 """
+
+
+OPTIONS = {
+    "queue-type": Option(
+        words=(
+            "rabbitmq: quorum queues, or classic queues, which are mirrored if the test "
+            "starts the cluster"
+        ),
+        default="quorum",
+        one_of=("quorum", "classic"),
+    ),
+    "partition-handling": Option(
+        words="rabbitmq, started by the test: cluster_partition_handling",
+        default="pause_minority",
+        one_of=("pause_minority", "autoheal", "ignore"),
+    ),
+    "net-ticktime-s": Option(
+        words=(
+            "rabbitmq, started by the test: seconds after which a silent node is "
+            "considered down"
+        ),
+        default=2,
+        between=(1, 600),
+        whole=True,
+    ),
+}
 
 
 def release_of(properties: Mapping[str, Any]) -> str:
@@ -112,3 +140,11 @@ async def settings_of(node: Node, *, name: str, port: str) -> Mapping[str, str]:
         detail = " ".join((result.out + result.err).decode(errors="replace").split())
         raise HostError(f"{name} does not report its settings: {detail}")
     return dict(line.split("=", 1) for line in lines)
+
+
+def member_name(node: str, address: str, spec: TestSpec) -> str:
+    """The name by which brokers know a node; on ``local`` each has a loopback address of its own."""
+    host, _, port = address.rpartition(":")
+    if spec.substrate == "local":
+        host = f"127.{int(port) >> 8}.{int(port) & 255}.1"
+    return f"{node}@{host}"

@@ -19,7 +19,7 @@ from splitbrain.env.random import Random
 from splitbrain.systems.endpoints import endpoints_of
 from splitbrain.systems.existing_system import DatabaseSystem, refuse_faults
 from splitbrain.systems.program import need_driver
-from splitbrain.systems.rabbitmq.options import OPTIONS, member_name
+from splitbrain.systems.rabbitmq.settings import OPTIONS, member_name
 
 _SCHEMES: Final = {"amqp": 5672, "amqps": 5671}
 _USER: Final = "splitbrain"
