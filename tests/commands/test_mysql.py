@@ -32,9 +32,8 @@ from splitbrain.systems.mysql.replication import galera_settings as settings_of
 from splitbrain.systems.sql.connection import Connection
 from splitbrain.systems.sql.own import SqlSystem
 from splitbrain.systems.sql.own import _Connection as OwnConnection
-from splitbrain.systems.sql.session import KvSession
 from splitbrain.systems.sql.table import Table
-from splitbrain.systems.sql.transactions import TxnSession
+from splitbrain.systems.sql.transactions import KvSession, TxnSession
 
 INSTALL_HINT = "pip install 'splitbrain[mysql]'"
 pymysql = pytest.importorskip("pymysql", reason=INSTALL_HINT)

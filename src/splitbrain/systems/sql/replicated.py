@@ -8,8 +8,7 @@ from typing import TypeVar
 from splitbrain.checkers.transactions.evidence import Footprint
 from splitbrain.contracts.workload import Body, Kv, Transactions, TxnOptions
 from splitbrain.systems.sql.running import Started
-from splitbrain.systems.sql.session import KvSession
-from splitbrain.systems.sql.transactions import TxnSession
+from splitbrain.systems.sql.transactions import KvSession, TxnSession
 
 T = TypeVar("T")
 
