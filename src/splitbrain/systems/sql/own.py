@@ -38,9 +38,9 @@ from splitbrain.systems import program
 from splitbrain.systems.endpoint_system import addresses_of
 from splitbrain.systems.existing_system import refuse_faults
 from splitbrain.systems.program import ProgramSystem, session_of
-from splitbrain.systems.sql.connection import Answer
 from splitbrain.systems.sql.running import ExistingServers, Started
 from splitbrain.systems.sql.table import Dialect
+from splitbrain.systems.sql.transactions import Answer
 
 _REFUSALS: Final[Mapping[str, str]] = {
     "IntegrityError": "already-exists",
