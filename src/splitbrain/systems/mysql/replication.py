@@ -18,8 +18,8 @@ from splitbrain.systems.mysql.endpoints import Server
 from splitbrain.systems.program import ProgramSystem
 from splitbrain.systems.sql.replicated import Replicated
 from splitbrain.systems.sql.running import Started
+from splitbrain.systems.sql.sessions import Connection
 from splitbrain.systems.sql.table import Dialect
-from splitbrain.systems.sql.transactions import Connection
 
 _POLL_S: Final = 0.1
 _NET_TIMEOUT_S: Final = 2

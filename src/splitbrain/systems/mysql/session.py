@@ -15,8 +15,8 @@ from pymysql.constants import CLIENT
 
 from splitbrain.errors import Definite, Undetermined
 from splitbrain.systems.mysql.endpoints import Server
+from splitbrain.systems.sql.sessions import Answer
 from splitbrain.systems.sql.table import Dialect
-from splitbrain.systems.sql.transactions import Answer
 
 _DEFINITE: Final[Mapping[int, str]] = {
     1020: "write-conflict",  # innodb_snapshot_isolation: the row is newer than what was read

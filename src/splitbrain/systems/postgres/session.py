@@ -16,8 +16,8 @@ from psycopg.conninfo import conninfo_to_dict
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import Definite, HostError, RequestError, Undetermined
 from splitbrain.systems.endpoints import addresses_of, password_error
+from splitbrain.systems.sql.sessions import Answer
 from splitbrain.systems.sql.table import Dialect
-from splitbrain.systems.sql.transactions import Answer
 
 _DEFINITE: Final[Mapping[str, str]] = {
     "0A": "not-supported",

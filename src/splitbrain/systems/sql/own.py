@@ -39,8 +39,8 @@ from splitbrain.systems.endpoint_system import addresses_of
 from splitbrain.systems.existing_system import refuse_faults
 from splitbrain.systems.program import ProgramSystem, session_of
 from splitbrain.systems.sql.running import ExistingServers, Started
+from splitbrain.systems.sql.sessions import Answer
 from splitbrain.systems.sql.table import Dialect
-from splitbrain.systems.sql.transactions import Answer
 
 _REFUSALS: Final[Mapping[str, str]] = {
     "IntegrityError": "already-exists",

@@ -8,7 +8,7 @@ from typing import TypeVar
 from splitbrain.checkers.transactions.evidence import Footprint
 from splitbrain.contracts.workload import Body, Kv, Transactions, TxnOptions
 from splitbrain.systems.sql.running import Started
-from splitbrain.systems.sql.transactions import KvSession, TxnSession
+from splitbrain.systems.sql.sessions import KvSession, TxnSession
 
 T = TypeVar("T")
 

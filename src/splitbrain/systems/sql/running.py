@@ -15,8 +15,8 @@ from splitbrain.errors import Definite, HostError, Undetermined
 from splitbrain.systems import program
 from splitbrain.systems.program import ProgramSystem
 from splitbrain.systems.sql.causes import isolation_of
+from splitbrain.systems.sql.sessions import Connection, KvSession, TxnSession
 from splitbrain.systems.sql.table import Dialect, Table
-from splitbrain.systems.sql.transactions import Connection, KvSession, TxnSession
 
 _POLL_S: Final = 0.05
 _REPLICATION_TIMEOUT_S: Final = 10.0
