@@ -16,8 +16,7 @@ from splitbrain.contracts.testbed import Links, Node, Testbed
 from splitbrain.errors import Definite, HostError, Undetermined
 from splitbrain.systems.mysql.endpoints import Server
 from splitbrain.systems.program import ProgramSystem
-from splitbrain.systems.sql.replicated import Replicated
-from splitbrain.systems.sql.running import Started
+from splitbrain.systems.sql.running import Replicated, Started
 from splitbrain.systems.sql.sessions import Connection
 from splitbrain.systems.sql.table import Dialect
 

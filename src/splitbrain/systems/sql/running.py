@@ -6,11 +6,12 @@ import asyncio
 import secrets
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from functools import partial
-from typing import Final
+from typing import Final, TypeVar
 
+from splitbrain.checkers.transactions.evidence import Footprint
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.testbed import Testbed
-from splitbrain.contracts.workload import Kv, Transactions
+from splitbrain.contracts.workload import Body, Kv, Transactions, TxnOptions
 from splitbrain.errors import Definite, HostError, Undetermined
 from splitbrain.systems import program
 from splitbrain.systems.program import ProgramSystem
@@ -20,6 +21,9 @@ from splitbrain.systems.sql.table import Dialect, Table
 
 _POLL_S: Final = 0.05
 _REPLICATION_TIMEOUT_S: Final = 10.0
+
+
+T = TypeVar("T")
 
 
 class _Running(program.Running):
@@ -230,3 +234,70 @@ class ExistingServers(_Running):
                 f"the test could not drop its table; drop it yourself by {self._table.drop}: "
                 f"{error.detail}"
             ) from error
+
+
+class Replicated(Started):
+    """A primary and its replicas.  Clients write to the primary, and may read from their own node.
+
+    ``connect`` opens a connection to the primary for the clients of every node.
+    """
+
+    @property
+    def _reads_replicas(self) -> bool:
+        return self._spec.options.get("read-from") == "eventual"
+
+    async def kv(self, node: str) -> Kv:
+        """A session with the primary, or for reads with the node's own server."""
+        primary = KvSession(await self._connect(node), self._table)
+        if not self._reads_replicas:
+            return primary
+        try:
+            replica = await self._connect_to_node(node)
+        except BaseException:
+            await primary.close()
+            raise
+        return _ReadWriteSplit(primary, KvSession(replica, self._table))
+
+    async def txn(self, node: str) -> Transactions:
+        """The same for transactions: only read-only ones go to the node's own server."""
+        primary = TxnSession(partial(self._connect, node), self._table, self._isolation)
+        if not self._reads_replicas:
+            return await primary.open()
+        # Some replicas refuse the serializable level, which read-only servers do not need.
+        isolation = self._isolation.replace("serializable", "repeatable-read")
+        replica = TxnSession(partial(self._connect_to_node, node), self._table, isolation)
+        return _TxnReadWriteSplit(primary, replica)
+
+
+class _ReadWriteSplit:
+    """See ``contracts.workload.Kv``: reads and writes go to different servers."""
+
+    def __init__(self, primary: KvSession, replica: KvSession) -> None:
+        self._primary = primary
+        self._replica = replica
+        self.get = replica.get
+        self.put, self.delete, self.cas = primary.put, primary.delete, primary.cas
+
+    async def close(self) -> None:
+        await self._replica.close()
+        await self._primary.close()
+
+
+class _TxnReadWriteSplit:
+    """See ``contracts.workload.Transactions``: read-only transactions go to another server."""
+
+    def __init__(self, primary: TxnSession, replica: TxnSession) -> None:
+        self._primary = primary
+        self._replica = replica
+        self.timestamp, self.safe_timestamp = primary.timestamp, primary.safe_timestamp
+        self.dump = primary.dump
+
+    async def transact(self, body: Body[T], options: TxnOptions, footprint: Footprint) -> T:
+        on_replica = options.reads_only and options.read_from == "eventual"
+        return await (self._replica if on_replica else self._primary).transact(
+            body, options, footprint
+        )
+
+    async def close(self) -> None:
+        await self._replica.close()
+        await self._primary.close()
