@@ -41,8 +41,14 @@ from splitbrain.systems.program import (
     need_driver,
     refuse_existing_containers,
 )
-from splitbrain.systems.sql.causes import SINGLE_KEYS, by_isolation, is_late, isolation_of, says
-from splitbrain.systems.sql.fault_model import FAULT_MODEL
+from splitbrain.systems.sql.causes import (
+    FAULT_MODEL,
+    SINGLE_KEYS,
+    by_isolation,
+    is_late,
+    isolation_of,
+    says,
+)
 from splitbrain.systems.sql.running import ExistingServers, Started
 
 _FORBIDDEN_BY_SNAPSHOTS: Final = frozenset(

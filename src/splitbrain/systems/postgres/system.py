@@ -37,8 +37,7 @@ from splitbrain.systems.program import (
     need_driver,
     refuse_existing_containers,
 )
-from splitbrain.systems.sql.causes import by_isolation, is_late, isolation_of, says
-from splitbrain.systems.sql.fault_model import FAULT_MODEL
+from splitbrain.systems.sql.causes import FAULT_MODEL, by_isolation, is_late, isolation_of, says
 from splitbrain.systems.sql.running import ExistingServers, Started
 
 _ISOLATION: Final[Mapping[str, str]] = {

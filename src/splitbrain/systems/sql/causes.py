@@ -1,4 +1,4 @@
-"""What explains an anomaly in any database that speaks SQL."""
+"""The faults that SQL databases withstand, and the anomalies that their settings allow."""
 
 from __future__ import annotations
 
@@ -6,11 +6,18 @@ from collections.abc import Mapping
 from typing import Final
 
 from splitbrain.checkers.isolation.levels import FORBIDS, ruled_out
+from splitbrain.contracts.fault import Fault, Limit
 from splitbrain.contracts.spec import TestSpec
 
 SINGLE_KEYS: Final = ("stale-read", "stale-element", "lost-write", "lost-element")
 """Kinds of anomalies of a single key."""
 _ORDER_SUFFIXES: Final = ("-realtime", "-process")
+
+
+FAULT_MODEL: Mapping[Fault, Limit] = dict.fromkeys(
+    (Fault.KILL, Fault.PAUSE, Fault.PARTITION, Fault.ONE_WAY, Fault.DELAY, Fault.DISK_SLOW),
+    Limit(),
+)
 
 
 def isolation_of(spec: TestSpec) -> str:
