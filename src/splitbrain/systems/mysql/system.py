@@ -41,7 +41,7 @@ from splitbrain.systems.program import (
     need_driver,
     refuse_existing_containers,
 )
-from splitbrain.systems.sql.causes import (
+from splitbrain.systems.sql.guarantees import (
     FAULT_MODEL,
     SINGLE_KEYS,
     by_isolation,

@@ -37,7 +37,13 @@ from splitbrain.systems.program import (
     need_driver,
     refuse_existing_containers,
 )
-from splitbrain.systems.sql.causes import FAULT_MODEL, by_isolation, is_late, isolation_of, says
+from splitbrain.systems.sql.guarantees import (
+    FAULT_MODEL,
+    by_isolation,
+    is_late,
+    isolation_of,
+    says,
+)
 from splitbrain.systems.sql.running import ExistingServers, Started
 
 _ISOLATION: Final[Mapping[str, str]] = {

@@ -15,7 +15,7 @@ from splitbrain.contracts.workload import Body, Kv, Transactions, TxnOptions
 from splitbrain.errors import Definite, HostError, Undetermined
 from splitbrain.systems import program
 from splitbrain.systems.program import ProgramSystem
-from splitbrain.systems.sql.causes import isolation_of
+from splitbrain.systems.sql.guarantees import isolation_of
 from splitbrain.systems.sql.sessions import Connection, KvSession, TxnSession
 from splitbrain.systems.sql.table import Dialect, Table
 
