@@ -34,8 +34,7 @@ from splitbrain.errors import (
 from splitbrain.systems.maelstrom import relay
 from splitbrain.systems.maelstrom.neighbours import SHAPES, neighbours
 from splitbrain.systems.maelstrom.services import services
-from splitbrain.systems.maelstrom.session import Session
-from splitbrain.systems.maelstrom.switchboard import Switchboard
+from splitbrain.systems.maelstrom.switchboard import Session, Switchboard
 from splitbrain.systems.program import ProgramSystem, Running, fault_names
 
 _POLL_S: Final = 0.05
