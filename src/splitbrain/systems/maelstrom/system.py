@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import json
+import math
 import os
 import shlex
 import shutil
@@ -32,10 +33,12 @@ from splitbrain.errors import (
     Unsupported,
 )
 from splitbrain.systems.maelstrom import relay
-from splitbrain.systems.maelstrom.neighbours import SHAPES, neighbours
 from splitbrain.systems.maelstrom.services import services
 from splitbrain.systems.maelstrom.switchboard import Session, Switchboard
 from splitbrain.systems.program import ProgramSystem, Running, fault_names
+
+SHAPES = ("grid", "line", "tree", "tree2", "tree3", "tree4", "total")
+
 
 _POLL_S: Final = 0.05
 _IN_USER_DIRECTORY: Final = ("local", "netns")
@@ -48,7 +51,6 @@ _WHOLE_TRANSACTIONS: Final = frozenset(
     {"append", "wr", "mini", "txn-list-append", "txn-rw-register"}
 )
 """Workloads whose transactions can be sent at once, because no write depends on a read."""
-
 OPTIONS = {
     "program": Option(
         words="maelstrom: the command that runs a node, such as './my-node --flag'"
@@ -272,3 +274,34 @@ def _relocate_command(
         f"{directory}/{files[argument]}" if argument in files else argument for argument in argv
     ]
     return remote_argv, {name: Path(argument).read_bytes() for argument, name in files.items()}
+
+
+def neighbours(nodes: Sequence[str], shape: str) -> Mapping[str, list[str]]:
+    """The neighbours of each node, in the order of the nodes.
+
+    ``grid`` is about square; ``treeN`` has N branches at each node, ``tree`` two.
+
+    >>> neighbours(("a", "b", "c", "d", "e"), "grid")
+    {'a': ['b', 'd'], 'b': ['a', 'c', 'e'], 'c': ['b'], 'd': ['a', 'e'], 'e': ['b', 'd']}
+    >>> neighbours(("a", "b", "c", "d"), "tree")
+    {'a': ['b', 'c'], 'b': ['a', 'd'], 'c': ['a'], 'd': ['b']}
+    """
+    count, side = len(nodes), math.ceil(math.sqrt(len(nodes)))
+
+    def are_neighbours(low: int, high: int) -> bool:
+        if shape == "total":
+            return True
+        if shape == "line":
+            return high == low + 1
+        if shape == "grid":
+            return high == low + side or (high == low + 1 and high % side != 0)
+        return (high - 1) // int(shape.removeprefix("tree") or 2) == low
+
+    return {
+        name: [
+            nodes[other]
+            for other in range(count)
+            if other != index and are_neighbours(min(index, other), max(index, other))
+        ]
+        for index, name in enumerate(nodes)
+    }
