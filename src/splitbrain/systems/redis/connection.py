@@ -236,7 +236,7 @@ async def _next_reply(connection: Connection) -> Any:
 
 
 class Guide:
-    """Finds the primary for the clients of one node, by querying the sentinels, its own first.
+    """Finds the primary for the clients of one node by querying the sentinels, its own first.
 
     Most client libraries subscribe to a sentinel, and leave the old primary after a failover even if it
     still answers.  Here the sentinel is polled a few times a second instead.
