@@ -10,9 +10,9 @@ import msgspec
 from splitbrain.contracts.option import Options
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import RequestError
+from splitbrain.substrates.addresses import PORT
 from splitbrain.substrates.docker.options import DockerOptions
 from splitbrain.substrates.local.testbed import LocalOptions
-from splitbrain.substrates.packets.addresses import PORT
 from splitbrain.substrates.sim.knobs import KnobOptions
 from splitbrain.substrates.ssh.hosts import Entry
 from splitbrain.substrates.ssh.options import SshOptions

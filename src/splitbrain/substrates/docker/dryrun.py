@@ -26,18 +26,18 @@ from splitbrain.contracts.testbed import (
 )
 from splitbrain.env import Caller
 from splitbrain.errors import UnknownName
-from splitbrain.substrates.agent.firewall import State, chains_of, restore_text
-from splitbrain.substrates.docker.agents import agent_argv, agents_on_host
-from splitbrain.substrates.docker.image import connect, default_tag
-from splitbrain.substrates.docker.names import labels, object_name
-from splitbrain.substrates.docker.options import DockerOptions
-from splitbrain.substrates.packets.addresses import (
+from splitbrain.substrates.addresses import (
     PORT,
     address_of,
     free_subnets,
     further_ports,
     gateway_of,
 )
+from splitbrain.substrates.agent.firewall import State, chains_of, restore_text
+from splitbrain.substrates.docker.agents import agent_argv, agents_on_host
+from splitbrain.substrates.docker.image import connect, default_tag
+from splitbrain.substrates.docker.names import labels, object_name
+from splitbrain.substrates.docker.options import DockerOptions
 from splitbrain.substrates.packets.net import AgentFaults, agent_faults
 from splitbrain.substrates.real.links import LinkFault
 

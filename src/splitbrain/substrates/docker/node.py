@@ -32,11 +32,11 @@ import msgspec
 
 from splitbrain.contracts.testbed import ExecResult, Program, RunInfo
 from splitbrain.errors import HostError
+from splitbrain.substrates.addresses import PORT
 from splitbrain.substrates.docker.agents import why_foreign
 from splitbrain.substrates.docker.engine import Engine
 from splitbrain.substrates.docker.names import labels, object_name, returncode
 from splitbrain.substrates.package_tree import tar_archive, unpack_tar
-from splitbrain.substrates.packets.addresses import PORT
 from splitbrain.substrates.packets.client import Agent
 from splitbrain.substrates.packets.net import PacketNet
 from splitbrain.substrates.packets.testbed import PacketHost

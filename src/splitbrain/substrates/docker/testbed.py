@@ -11,6 +11,14 @@ from typing import TypeVar
 from docker import DockerClient
 from splitbrain.contracts.testbed import RunInfo
 from splitbrain.errors import HostError
+from splitbrain.substrates.addresses import (
+    PORT,
+    address_of,
+    free_subnets,
+    further_ports,
+    gateway_of,
+    routes,
+)
 from splitbrain.substrates.docker.agents import agent_argv, agents_on_host
 from splitbrain.substrates.docker.engine import Engine, EngineEvents
 from splitbrain.substrates.docker.image import Step, default_tag, ensure
@@ -25,14 +33,6 @@ from splitbrain.substrates.docker.node import (
     CreatedContainer,
 )
 from splitbrain.substrates.docker.options import DockerOptions
-from splitbrain.substrates.packets.addresses import (
-    PORT,
-    address_of,
-    free_subnets,
-    further_ports,
-    gateway_of,
-    routes,
-)
 from splitbrain.substrates.packets.client import Agent
 from splitbrain.substrates.packets.testbed import PacketTestbed
 from splitbrain.substrates.real.node import Paths

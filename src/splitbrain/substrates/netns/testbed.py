@@ -26,8 +26,7 @@ from splitbrain.contracts.fault import Fault
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.testbed import RunInfo
 from splitbrain.errors import HostError, NotInstalled, Unsupported
-from splitbrain.substrates.heal import end_labelled
-from splitbrain.substrates.packets.addresses import (
+from splitbrain.substrates.addresses import (
     PORT,
     address_of,
     free_subnets,
@@ -35,6 +34,7 @@ from splitbrain.substrates.packets.addresses import (
     gateway_of,
     routes,
 )
+from splitbrain.substrates.heal import end_labelled
 from splitbrain.substrates.packets.client import AGENT_ARGV, Agent, netns_prefix
 from splitbrain.substrates.packets.testbed import (
     NEW_NETWORK,

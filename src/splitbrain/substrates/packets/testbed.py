@@ -15,7 +15,7 @@ from typing import TypeVar
 from splitbrain.contracts.fault import Fault
 from splitbrain.contracts.option import option
 from splitbrain.contracts.testbed import RunInfo
-from splitbrain.substrates.packets.addresses import PORT
+from splitbrain.substrates.addresses import PORT
 from splitbrain.substrates.packets.client import AGENT_ARGV, Agent, missing_faults
 from splitbrain.substrates.packets.net import PacketNet
 from splitbrain.substrates.real.node import Host

@@ -25,8 +25,8 @@ import msgspec
 
 from splitbrain.contracts.testbed import ExecResult, Program, RunInfo
 from splitbrain.errors import HostError, NotInstalled
+from splitbrain.substrates.addresses import further_ports
 from splitbrain.substrates.package_tree import unpack_tar
-from splitbrain.substrates.packets.addresses import further_ports
 from splitbrain.substrates.packets.client import Agent
 from splitbrain.substrates.packets.testbed import PacketHost
 from splitbrain.substrates.real.disk import needs_disk

@@ -6,7 +6,7 @@ import asyncio
 
 from splitbrain.contracts.testbed import RunInfo
 from splitbrain.errors import HostError
-from splitbrain.substrates.packets.addresses import PORT
+from splitbrain.substrates.addresses import PORT
 from splitbrain.substrates.packets.testbed import PacketTestbed
 from splitbrain.substrates.real.testbed import gather_all
 from splitbrain.substrates.ssh.host import SshHost
