@@ -25,13 +25,15 @@ from splitbrain.substrates.tools.programs import find_program
 aiormq = pytest.importorskip("aiormq", reason="pip install 'splitbrain[rabbitmq]'")
 
 from splitbrain.systems.endpoints import endpoints_of  # noqa: E402
-from splitbrain.systems.rabbitmq.running import PASSWORD  # noqa: E402
-from splitbrain.systems.rabbitmq.running import ExistingBrokers as GivenBrokers  # noqa: E402
+from splitbrain.systems.rabbitmq.running import (
+    PASSWORD,  # noqa: E402
+    ExistingBrokers,  # noqa: E402
+)
 from splitbrain.systems.rabbitmq.session import (  # noqa: E402
     Broker,
-    Ledger,  # noqa: E402
+    Ledger,
     Session,
-    outcome,  # noqa: E402
+    outcome,
 )
 from splitbrain.systems.rabbitmq.settings import refuse_version, settings_of  # noqa: E402
 from splitbrain.systems.rabbitmq.system import RabbitMQ, member_name  # noqa: E402
@@ -176,10 +178,10 @@ def test_brokers_that_run_already_are_left_as_they_were(
 
     async def main() -> None:
         with pytest.raises(HostError, match=f"cannot log in.*{PASSWORD}"):
-            await GivenBrokers(spec, endpoints, broker, Ledger(1)).ready()
+            await ExistingBrokers(spec, endpoints, broker, Ledger(1)).ready()
         monkeypatch.setenv(PASSWORD, broker.password)
         ledger = Ledger(1)
-        given_brokers = GivenBrokers(spec, endpoints, broker, ledger)
+        given_brokers = ExistingBrokers(spec, endpoints, broker, ledger)
         await given_brokers.ready()
         await (await given_brokers.queue("n2")).enqueue("left", 1)
         assert {name.removeprefix(given_brokers.prefix) for name in ledger.queues} == {

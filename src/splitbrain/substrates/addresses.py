@@ -1,4 +1,4 @@
-"""The IP addresses of nodes that share a bridge."""
+"""The addresses of nodes, and the IP addresses of those that share a bridge."""
 
 from __future__ import annotations
 
@@ -12,6 +12,16 @@ PORT = 20160
 
 _FIRST_HOST = 10
 _POOL = ipaddress.IPv4Network("10.128.0.0/9")
+
+
+def split_address(address: str) -> tuple[str, int]:
+    """The host and the port of ``host:port``.
+
+    >>> split_address("10.0.0.2:20160")
+    ('10.0.0.2', 20160)
+    """
+    host, _, port = address.rpartition(":")
+    return host, int(port)
 
 
 def free_subnets(label: str, used_subnets: Iterable[str]) -> Iterator[str]:
@@ -58,8 +68,8 @@ def further_ports(address: str, names: Sequence[str]) -> Mapping[str, str]:
     >>> further_ports("10.0.0.2:20160", ("peer",))
     {'peer': '10.0.0.2:20161'}
     """
-    ip, _, port = address.rpartition(":")
-    return {name: f"{ip}:{int(port) + offset}" for offset, name in enumerate(names, 1)}
+    ip, port = split_address(address)
+    return {name: f"{ip}:{port + offset}" for offset, name in enumerate(names, 1)}
 
 
 def routes() -> list[str]:

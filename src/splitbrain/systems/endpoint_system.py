@@ -112,9 +112,7 @@ class TrackedSystem(ExistingSystem):
         if self._vocabulary == "kv":
             await super().ready()
             return
-        for endpoint in {
-            endpoint.url: endpoint for endpoint in self.endpoints.values()
-        }.values():
+        for endpoint in self._servers():
             try:
                 await Prefixed(await self._connect(endpoint), "").close()
             except (Definite, Undetermined, OSError) as error:

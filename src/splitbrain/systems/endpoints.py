@@ -1,10 +1,6 @@
-"""Addresses of servers that run already, given by ``--endpoints``.
+"""The addresses of existing servers, given by ``--endpoints``.
 
-    addresses_in    splits the option
-    addresses_of    the addresses of a system whose client alone understands them
-    endpoints_of    URLs, taken apart
-
-A run stores its addresses, so none may contain a password; that comes from the environment.
+A run stores its addresses, so none may contain a password.  Passwords come from the environment.
 """
 
 from __future__ import annotations
@@ -19,6 +15,7 @@ from urllib.parse import parse_qsl, unquote, urlsplit
 import msgspec
 
 from splitbrain.contracts.option import words_of
+from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import RequestError
 
@@ -55,6 +52,11 @@ class Endpoint(msgspec.Struct, frozen=True, kw_only=True):
         return f"{host}:{self.port}"
 
 
+def has_endpoints(spec: TestSpec) -> bool:
+    """Whether the test uses existing servers instead of starting its own."""
+    return RunOptions.of(spec).endpoints is not None
+
+
 def addresses_in(value: object) -> tuple[str, ...]:
     """The addresses in the value of ``--endpoints``, each once.
 
@@ -85,7 +87,7 @@ def addresses_of(
     Raises:
         RequestError: one does.
     """
-    addresses = addresses_in(spec.options.get("endpoints", ""))
+    addresses = addresses_in(RunOptions.of(spec).endpoints or "")
     if any(map(_SECRET.match, addresses)):
         raise password_error(noun, remedy)
     return addresses
@@ -109,7 +111,7 @@ def endpoints_of(spec: TestSpec, schemes: Mapping[str, int]) -> tuple[Endpoint, 
     Raises:
         RequestError: an address is not such a URL, or contains a password.
     """
-    urls = addresses_in(spec.options.get("endpoints", ""))
+    urls = addresses_in(RunOptions.of(spec).endpoints or "")
     return tuple(_parse_url(url, schemes) for url in urls)
 
 

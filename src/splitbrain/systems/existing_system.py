@@ -1,6 +1,6 @@
-"""Systems that run already, and are given by ``--endpoints``.
+"""What the bundled databases share, and existing systems that are given by ``--endpoints``.
 
-A system that supports this has the attribute ``takes_endpoints = True``.
+A system that supports endpoints has the attribute ``takes_endpoints = True``.
 """
 
 from __future__ import annotations
@@ -8,9 +8,10 @@ from __future__ import annotations
 import secrets
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from itertools import cycle
-from typing import Any, Final
+from typing import Any, Final, Literal
 
-from splitbrain.contracts.option import Option
+from splitbrain.contracts.option import Options, option
+from splitbrain.contracts.shared_options import ConsistencyOptions
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import (
     CannotError,
@@ -21,14 +22,28 @@ from splitbrain.errors import (
     Undetermined,
     Unsupported,
 )
-from splitbrain.systems.endpoints import Endpoint
+from splitbrain.systems.endpoints import Endpoint, has_endpoints
 from splitbrain.systems.program import Prefixed, ProgramSystem, fault_names
 
+READ_FROM: Final = ("leader", "eventual")
 _TIMEOUT_S: Final = 5.0
 
-OPTIONS = {
-    "endpoints": Option(words="addresses of a system that runs already: --endpoints"),
-}
+
+class FailoverOptions(Options, owner="postgres, redis"):
+    failover_after_s: float = option(
+        2.0, "Seconds without a primary before another server is promoted.", between=(0.5, 60)
+    )
+
+
+class ReplicationOptions(Options, owner="mysql, postgres"):
+    replication: Literal["synchronous", "asynchronous", "semi-synchronous", "galera"] | None = (
+        option(
+            None,
+            "How commits are replicated between several nodes.  PostgreSQL supports synchronous (its "
+            "default) and asynchronous.  MariaDB supports asynchronous (its default), semi-synchronous "
+            "and galera.",
+        )
+    )
 
 
 def refuse_faults(spec: TestSpec) -> None:
@@ -58,32 +73,32 @@ class DatabaseSystem(ProgramSystem):
     timestamps = False
     client: Any = None  # what ``start`` returns opens the sessions
 
-    def op_timeout_s(self, spec: TestSpec) -> float:
-        """How long a client waits for one request: by default 2 T, and with ``--endpoints`` 5 s."""
-        default_s = _TIMEOUT_S if "endpoints" in spec.options else 2 * self.election_s
-        return float(spec.options.get("op-timeout", default_s))
+    def default_op_timeout_s(self, spec: TestSpec) -> float:
+        return _TIMEOUT_S if has_endpoints(spec) else super().default_op_timeout_s(spec)
 
 
-def refuse_value(spec: TestSpec, option: str, system: str, values: Sequence[str]) -> None:
-    """Refuse (RequestError) a value of an option that only other systems have.
-
-    Args:
-        spec: the test.
-        option: its name.
-        system: the system, for the message.
-        values: the values that it has; the first is the default.
-    """
-    value = spec.options.get(option, values[0])
-    if value not in values:
-        *others, last = values
+def reject_value(name: str, value: str | None, system: str, supported: Sequence[str]) -> None:
+    """Raise RequestError if an option is set to a value that only other systems support."""
+    if value is not None and value not in supported:
+        *others, last = supported
         raise RequestError(
-            f"option {option}={value}: {system} has {', '.join(others)} and {last}"
+            f"option {name}={value}: {system} has {', '.join(others)} and {last}"
         )
+
+
+def reject_read_from(spec: TestSpec, system: str) -> None:
+    """Raise RequestError unless reads go to the leader, or to the client's own node."""
+    reject_value("read-from", ConsistencyOptions.of(spec).read_from, system, READ_FROM)
+
+
+def reads_own_node(spec: TestSpec) -> bool:
+    """Whether clients read from their own node, whose data may be stale."""
+    return ConsistencyOptions.of(spec).read_from == "eventual"
 
 
 def may_have_failed(spec: TestSpec, *faults: str) -> bool:
     """Whether a server may have had one of these faults.  On existing servers any fault is possible."""
-    return "endpoints" in spec.options or not {*faults}.isdisjoint(fault_names(spec))
+    return has_endpoints(spec) or not {*faults}.isdisjoint(fault_names(spec))
 
 
 class ExistingSystem:
@@ -110,15 +125,17 @@ class ExistingSystem:
         self._connect = connect
         self._clear = clear
 
+    def _servers(self) -> list[Endpoint]:
+        """The endpoints without repetitions."""
+        return list({endpoint.url: endpoint for endpoint in self.endpoints.values()}.values())
+
     async def ready(self) -> None:
         """Read a key at every server.
 
         Raises:
             HostError: a server does not answer, or refuses the login.
         """
-        for endpoint in {
-            endpoint.url: endpoint for endpoint in self.endpoints.values()
-        }.values():
+        for endpoint in self._servers():
             try:
                 session = await self._connect(endpoint)
                 try:

@@ -9,31 +9,34 @@ import re
 import subprocess
 import time
 from collections.abc import Mapping
-from typing import Any, Final
+from typing import Any, Final, Literal
 
 from splitbrain.contracts.fault import Fault, Limit
-from splitbrain.contracts.option import Option
+from splitbrain.contracts.option import Options, option
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.testbed import Links, Node, Program
 from splitbrain.contracts.workload import Taken
 from splitbrain.errors import Definite, NotInstalled, Undetermined
+from splitbrain.substrates.addresses import split_address
 from splitbrain.substrates.tools.programs import find_program
 from splitbrain.systems.existing_system import may_have_failed
 from splitbrain.systems.program import ON_THIS_MACHINE, ProgramSystem, outcome
 from splitbrain.systems.sessions import decoded, encoded
 
-_STORAGE_HELP: Final = "nats: where streams are kept, file or memory"
-OPTIONS = {
-    "storage": Option(words=_STORAGE_HELP, default="file", one_of=("file", "memory")),
-    "sync-interval": Option(
-        words="nats, from 2.10: when acknowledged messages are synced: always, or as often as 10s (2m)"
-    ),
-}
 _SYNC_INTERVAL_SINCE: Final = (2, 10)
 _ACK_WAIT_S: Final = 2.0  # after this an element that was not acknowledged is delivered again
 logging.getLogger("nats").addHandler(
     logging.NullHandler()
 )  # failed operations report the reason
+
+
+class NatsOptions(Options, owner="nats"):
+    storage: Literal["file", "memory"] = option("file", "Where NATS keeps its streams.")
+    sync_interval: str | None = option(
+        None,
+        "When NATS syncs acknowledged messages: always, or at an interval such as 10s.  The server's "
+        "default is 2m.  This option requires NATS 2.10.",
+    )
 
 
 class Session:
@@ -145,14 +148,15 @@ class Nats(ProgramSystem):
 
     def withstands(self, spec: TestSpec) -> Mapping[Fault, Limit]:
         """A loss of power, too, if messages are synced before they are acknowledged."""
-        synced = spec.options.get("sync-interval") == "always"
+        synced = NatsOptions.of(spec).sync_interval == "always"
         return {**self.fault_model, Fault.POWER: Limit()} if synced else self.fault_model
 
     def refuse_missing(self, spec: TestSpec) -> None:
         """Refuse (NotInstalled) also a server that is too old for ``sync-interval``."""
         super().refuse_missing(spec)
         program = find_program("nats-server")
-        if "sync-interval" in spec.options and program and spec.substrate in ON_THIS_MACHINE:
+        has_interval = NatsOptions.of(spec).sync_interval is not None
+        if has_interval and program and spec.substrate in ON_THIS_MACHINE:
             version = _version(program)
             if version < _SYNC_INTERVAL_SINCE:
                 raise NotInstalled(
@@ -161,22 +165,23 @@ class Nats(ProgramSystem):
                 )
 
     def open_client(self, spec: TestSpec, address: str) -> Session:
-        storage, replicas = spec.options.get("storage", "file"), min(len(spec.nodes), 5)
+        storage, replicas = NatsOptions.of(spec).storage, min(len(spec.nodes), 5)
         return Session(address, self.op_timeout_s(spec), storage=storage, num_replicas=replicas)
 
     def explain(
         self, spec: TestSpec, kind: str, settings: Mapping[str, str] | None = None
     ) -> str:
-        if spec.options.get("storage") == "memory":
+        options = NatsOptions.of(spec)
+        if options.storage == "memory":
             return "storage=memory: messages are lost when most replicas restart"
-        interval = spec.options.get("sync-interval", "2m")
+        interval = options.sync_interval or "2m"
         if interval != "always" and may_have_failed(spec, "power"):
             return f"acknowledged messages are synced only every {interval} (sync-interval)"
         return ""
 
     def program(self, spec: TestSpec, node: Node, links: Links) -> Program:
         lines = [f"server_name: {node.name}", f'listen: "{node.address}"']
-        interval = spec.options.get("sync-interval")
+        interval = NatsOptions.of(spec).sync_interval
         sync = f", sync_interval: {interval}" if interval is not None else ""
         lines.append(f'jetstream {{ store_dir: "{node.data_dir}"{sync} }}')
         if routes := [f'"nats-route://{address}"' for address in links.at("routes").values()]:
@@ -193,7 +198,7 @@ class Nats(ProgramSystem):
 
     async def server_version(self, address: str) -> str:
         """The version in the INFO message with which a server greets each connection."""
-        reader, writer = await asyncio.open_connection(*address.rsplit(":", 1))
+        reader, writer = await asyncio.open_connection(*split_address(address))
         try:
             version = re.search(rb'"version":"([^"]+)"', await reader.readline())
         finally:
@@ -202,3 +207,4 @@ class Nats(ProgramSystem):
 
 
 SYSTEMS = {"nats": Nats}
+OPTIONS = NatsOptions.declarations()

@@ -73,6 +73,7 @@ from splitbrain.errors import (
     Unsupported,
     whose,
 )
+from splitbrain.substrates.addresses import split_address
 from splitbrain.substrates.tools.programs import find_program
 
 T = TypeVar("T")
@@ -136,9 +137,8 @@ class ProgramSystem(System):
 
     async def serves(self, address: str) -> bool:
         """Whether the node behind ``address`` is ready: by default, whether it accepts a connection."""
-        host, _, port = address.rpartition(":")
         try:
-            _, writer = await asyncio.open_connection(host, int(port))
+            _, writer = await asyncio.open_connection(*split_address(address))
         except OSError:
             return False
         writer.close()
@@ -167,9 +167,8 @@ class ProgramSystem(System):
         answers = await asyncio.gather(*map(leads, testbed.nodes))
         return [node for node, leads in zip(testbed.nodes, answers, strict=True) if leads]
 
-    def op_timeout_s(self, spec: TestSpec) -> float:
-        """How long a client waits for one operation: ``op-timeout``, by default 2 T."""
-        return float(spec.options.get("op-timeout", 2 * self.election_s))
+    def default_op_timeout_s(self, spec: TestSpec) -> float:
+        return 2.0 * self.election_s
 
     def validate(self, spec: TestSpec) -> None:
         """Refuse a test that the class or this machine cannot run.
@@ -327,7 +326,9 @@ def _need_package(package: str, requirement: str) -> None:
 
 def refuse_existing_containers(spec: TestSpec, name: str) -> None:
     """Refuse (Unsupported) existing containers, whose password is unknown."""
-    if spec.options.keys() & {"compose", "containers"}:
+    from splitbrain.substrates.docker.options import DockerOptions  # most tests need no Docker
+
+    if DockerOptions.of(spec).attached:
         raise Unsupported(
             f"splitbrain has no password for {name} in containers that already exist; give "
             "the servers by --endpoints, or let the test start its own by --on docker"

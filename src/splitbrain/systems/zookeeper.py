@@ -13,6 +13,8 @@ from splitbrain.contracts.fault import Fault, Limit
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.testbed import Links, Node, Program
 from splitbrain.errors import Definite, Undetermined
+from splitbrain.substrates.addresses import split_address
+from splitbrain.systems.existing_system import reads_own_node
 from splitbrain.systems.program import ProgramSystem, outcome
 from splitbrain.systems.sessions import OTHER_VERSION, Versioned, decoded, encoded
 
@@ -78,13 +80,12 @@ class ZooKeeper(ProgramSystem):
     )
 
     def open_client(self, spec: TestSpec, address: str) -> Session:
-        synced = spec.options.get("read-from") != "eventual"
-        return Session(address, self.op_timeout_s(spec), synced=synced)
+        return Session(address, self.op_timeout_s(spec), synced=not reads_own_node(spec))
 
     def explain(
         self, spec: TestSpec, kind: str, settings: Mapping[str, str] | None = None
     ) -> str:
-        if spec.options.get("read-from") == "eventual":
+        if reads_own_node(spec):
             return "a server answers reads from its own state if no sync comes first"
         return (
             "a leader that is partitioned or paused still answers a sync until it steps "
@@ -92,7 +93,7 @@ class ZooKeeper(ProgramSystem):
         )
 
     def program(self, spec: TestSpec, node: Node, links: Links) -> Program:
-        host, _, port = node.address.rpartition(":")
+        host, port = split_address(node.address)
         lines = [_TIMES, _OTHER_SETTINGS, f"dataDir={node.data_dir}"]
         lines += [f"clientPort={port}", f"clientPortAddress={host}"]
         quorum, election = (
@@ -101,7 +102,7 @@ class ZooKeeper(ProgramSystem):
         )
         for server_id, name in enumerate(spec.nodes, 1):
             lines.append(
-                f"server.{server_id}={quorum[name]}:{election[name].rpartition(':')[2]}"
+                f"server.{server_id}={quorum[name]}:{split_address(election[name])[1]}"
             )
         own_id = str(spec.nodes.index(node.name) + 1)
         return Program(
@@ -123,7 +124,7 @@ class ZooKeeper(ProgramSystem):
 
 
 async def _server_status(address: str) -> bytes:
-    reader, writer = await asyncio.open_connection(*address.rsplit(":", 1))
+    reader, writer = await asyncio.open_connection(*split_address(address))
     writer.write(b"srvr")
     try:
         return await reader.read()

@@ -1,8 +1,9 @@
 """Clients in any language: a user's program that speaks lines of JSON (``--client-program``)."""
 
-from splitbrain.contracts.option import Option
-from splitbrain.systems.client_program.client_adapter import OPTION, ClientProgramSystem
+from splitbrain.systems.client_program.client_adapter import (
+    ClientProgramOptions,
+    ClientProgramSystem,
+)
 
 SYSTEMS = {ClientProgramSystem.name: ClientProgramSystem}
-
-OPTIONS = {OPTION: Option(words="command that speaks to the system for us: --client-program")}
+OPTIONS = ClientProgramOptions.declarations()

@@ -7,6 +7,7 @@ import shlex
 import shutil
 from typing import Any, Final, cast
 
+from splitbrain.contracts.option import Options, option
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import RunningSystem, System
 from splitbrain.contracts.testbed import Inhabited, Testbed
@@ -20,12 +21,19 @@ from splitbrain.systems.client_program.process import (
     TxnSession,
 )
 from splitbrain.systems.endpoint_system import EndpointSystem, TrackedSystem, addresses_of
+from splitbrain.systems.endpoints import has_endpoints
 from splitbrain.systems.existing_system import refuse_faults
 from splitbrain.systems.jsonlines import Ask
 
-OPTION: Final = "client-program"
 _WHOLE_TRANSACTIONS: Final = frozenset({"append", "wr", "mini"})
 """Workloads whose transactions can be sent whole, because no write depends on a read."""
+
+
+class ClientProgramOptions(Options, owner="client-program"):
+    client_program: str | None = option(
+        None,
+        "Command of a program that replaces the system's clients, as with --client-program.",
+    )
 
 
 class ClientProgramSystem(EndpointSystem):
@@ -40,7 +48,7 @@ class ClientProgramSystem(EndpointSystem):
             RequestError: the address or the program is missing, or an address contains a password.
             Unsupported: faults.
         """
-        if not spec.options.keys() >= {"endpoints", "client-program"}:
+        if not has_endpoints(spec) or ClientProgramOptions.of(spec).client_program is None:
             raise RequestError(
                 "system client-program needs --endpoints ADDRESS and --client-program COMMAND"
             )
@@ -79,7 +87,8 @@ class ExistingSystemByProgram(TrackedSystem):
 
 def by_program(system: System, spec: TestSpec) -> System:
     """The system; if the test names a client program, with that as its clients."""
-    return cast("System", _Adapter(system)) if OPTION in spec.options else system
+    command = ClientProgramOptions.of(spec).client_program
+    return system if command is None else cast("System", _Adapter(system))
 
 
 class _Adapter:
@@ -125,7 +134,7 @@ class _Adapter:
         self, spec: TestSpec, testbed: Testbed, random: Random, pacer: Pacer
     ) -> RunningSystem:
         argv, timeout_s = argv_of(spec), self.inner.op_timeout_s(spec)
-        if "endpoints" in spec.options:
+        if has_endpoints(spec):
             return ExistingSystemByProgram(spec, Clients(argv, timeout_s))
         # Servers that the test starts may need a password that only the test knows.
         clients = Clients(argv, timeout_s, self.inner.login)
@@ -162,7 +171,7 @@ def argv_of(spec: TestSpec) -> list[str]:
     Raises:
         RequestError: it cannot be executed.
     """
-    command = str(spec.options[OPTION])
+    command = ClientProgramOptions.of(spec).client_program or ""
     try:
         argv = shlex.split(command)
     except ValueError as error:

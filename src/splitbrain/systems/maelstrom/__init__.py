@@ -1,13 +1,12 @@
 """Nodes in any language, by the protocol of Maelstrom (github.com/jepsen-io/maelstrom).
 
-system.py        what splitbrain asks of any system
-relay.py         what a node runs: the user's program, and its connections
-switchboard.py   clients and services, which share one connection to each node
-services.py      stores that nodes may use, weak on purpose
-session.py       requests of clients
-neighbours.py    the topologies that broadcasting nodes are sent
+system.py       the system: options, fault model, and how to start it
+relay.py        the script that a node runs: the user's program, and its connections
+switchboard.py  clients and services, which share one connection to each node
+services.py     deliberately weak stores that nodes may use
 """
 
-from splitbrain.systems.maelstrom.system import OPTIONS, Maelstrom
+from splitbrain.systems.maelstrom.system import Maelstrom, MaelstromOptions
 
 SYSTEMS = {"maelstrom": Maelstrom}
+OPTIONS = MaelstromOptions.declarations()

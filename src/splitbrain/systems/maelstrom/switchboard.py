@@ -17,6 +17,7 @@ import msgspec
 
 from splitbrain.env.nesting import NestedTooDeeply, decode_json
 from splitbrain.errors import Definite, HarnessError, ReplyTooDeep, Undetermined
+from splitbrain.substrates.addresses import split_address
 from splitbrain.systems.jsonlines import KvByMessages, completed, confirmed
 from splitbrain.systems.maelstrom.services import Body, Service
 from splitbrain.systems.sessions import WithoutTimestamps
@@ -133,10 +134,10 @@ class Switchboard:
 
     async def _keep_connected(self, node: str, connection: _NodeConnection) -> None:
         """Connect to the node, and reconnect whenever the connection has ended."""
-        host, _, port = connection.address.rpartition(":")
+        host, port = split_address(connection.address)
         while True:
             with contextlib.suppress(OSError):
-                reader, writer = await asyncio.open_connection(host, int(port), limit=_LINE_MAX)
+                reader, writer = await asyncio.open_connection(host, port, limit=_LINE_MAX)
                 try:
                     writer.write(b"ours\n")
                     while line := await reader.readline():

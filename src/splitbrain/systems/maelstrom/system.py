@@ -15,11 +15,11 @@ import shlex
 import shutil
 from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, Literal
 
 from splitbrain.checkers import messages
 from splitbrain.contracts.fault import BETWEEN_NODES, Fault, Limit
-from splitbrain.contracts.option import Option, values_of
+from splitbrain.contracts.option import Options, option
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import RunningSystem
 from splitbrain.contracts.testbed import Links, Node, Program, Testbed
@@ -35,14 +35,9 @@ from splitbrain.errors import (
 from splitbrain.systems.maelstrom import relay
 from splitbrain.systems.maelstrom.services import services
 from splitbrain.systems.maelstrom.switchboard import Session, Switchboard
-from splitbrain.systems.program import ProgramSystem, Running, fault_names
-
-SHAPES = ("grid", "line", "tree", "tree2", "tree3", "tree4", "total")
-
+from splitbrain.systems.program import ON_THIS_MACHINE, ProgramSystem, Running, fault_names
 
 _POLL_S: Final = 0.05
-_IN_USER_DIRECTORY: Final = ("local", "netns")
-"""Substrates whose nodes see the user's directory; to others the files of the command are copied."""
 _DELAYING_FAULTS: Final = frozenset(
     {"delay", "rate", "reordering", "duplication", "corruption", "pause", "cpu"}
 )
@@ -51,26 +46,19 @@ _WHOLE_TRANSACTIONS: Final = frozenset(
     {"append", "wr", "mini", "txn-list-append", "txn-rw-register"}
 )
 """Workloads whose transactions can be sent at once, because no write depends on a read."""
-OPTIONS = {
-    "program": Option(
-        words="maelstrom: the command that runs a node, such as './my-node --flag'"
-    ),
-    "latency-ms": Option(
-        words="maelstrom: how long messages between nodes take, on average",
-        default=0.0,
-        between=(0.0, 60_000.0),
-    ),
-    "latency-spread": Option(
-        words="maelstrom: constant, uniform or exponential",
-        default="constant",
-        one_of=("constant", "uniform", "exponential"),
-    ),
-    "neighbours": Option(
-        words=f"broadcast on maelstrom: the topology that nodes are sent: {', '.join(SHAPES)}",
-        default="grid",
-        one_of=SHAPES,
-    ),
-}
+
+
+class MaelstromOptions(Options, owner="maelstrom"):
+    program: str = option("", "Command that runs a node, such as './my-node --flag'.")
+    latency_ms: float = option(
+        0.0, "Mean latency of messages between nodes, in milliseconds.", between=(0.0, 60_000.0)
+    )
+    latency_spread: Literal["constant", "uniform", "exponential"] = option(
+        "constant", "Distribution of the latency of messages between nodes."
+    )
+    neighbours: Literal["grid", "line", "tree", "tree2", "tree3", "tree4", "total"] = option(
+        "grid", "Topology that is sent to the nodes of the broadcast workload."
+    )
 
 
 class Maelstrom(ProgramSystem):
@@ -87,10 +75,10 @@ class Maelstrom(ProgramSystem):
 
     def election_timeout_s(self, spec: TestSpec) -> float:
         """The default, and the time of ten messages."""
-        return self.election_s + 10 * float(spec.options.get("latency-ms", 0)) / 1000
+        return self.election_s + 10 * MaelstromOptions.of(spec).latency_ms / 1000
 
-    def op_timeout_s(self, spec: TestSpec) -> float:
-        return float(spec.options.get("op-timeout", 2 * self.election_timeout_s(spec)))
+    def default_op_timeout_s(self, spec: TestSpec) -> float:
+        return 2 * self.election_timeout_s(spec)
 
     def level(self, spec: TestSpec) -> str:
         """What transactions must satisfy, unless ``--level`` names a weaker level."""
@@ -115,7 +103,7 @@ class Maelstrom(ProgramSystem):
                 "workload 'kv' deletes keys, for which the protocol has no request; choose lin-kv"
             )
         argv = program_of(spec)
-        if shutil.which(argv[0]) is None and spec.substrate in _IN_USER_DIRECTORY:
+        if shutil.which(argv[0]) is None and spec.substrate in ON_THIS_MACHINE:
             if "/" not in argv[0]:
                 raise NotInstalled(
                     f"option program: {argv[0]} is not installed here: install it, or put its "
@@ -128,15 +116,16 @@ class Maelstrom(ProgramSystem):
 
     def program(self, spec: TestSpec, node: Node, links: Links) -> Program:
         """The relay, and its configuration with the user's program."""
-        options = values_of(OPTIONS, spec.options)
+        options = MaelstromOptions.of(spec)
         greetings: list[Mapping[str, Any]] = [
             {"type": "init", "node_id": node.name, "node_ids": spec.nodes}
         ]
-        if spec.workload == "broadcast" or "neighbours" in spec.options:
-            topology = neighbours(spec.nodes, options["neighbours"])
+        if spec.workload == "broadcast" or MaelstromOptions.given(spec).neighbours is not None:
+            topology = neighbours(spec.nodes, options.neighbours)
             greetings.append({"type": "topology", "topology": topology})
+        # Nodes on other machines cannot see the user's directory, so they get copies of its files.
         argv, copied_files = _relocate_command(
-            program_of(spec), "" if spec.substrate in _IN_USER_DIRECTORY else node.config_dir
+            program_of(spec), "" if spec.substrate in ON_THIS_MACHINE else node.config_dir
         )
         only_delays = _DELAYING_FAULTS.issuperset(fault_names(spec))
         settings = {
@@ -146,8 +135,8 @@ class Maelstrom(ProgramSystem):
             "program": argv,
             "greetings": greetings,
             "patience_s": None if only_delays else self.election_timeout_s(spec),
-            "latency_ms": options["latency-ms"],
-            "spread": options["latency-spread"],
+            "latency_ms": options.latency_ms,
+            "spread": options.latency_spread,
             "seed": Random(spec.seed).draw("maelstrom", node.name),
         }
         directory = node.config_dir
@@ -203,7 +192,7 @@ class _Running(Running):
     async def server_versions(self) -> Sequence[str]:
         """The command, and a hash of the files that it names, as the protocol has no versions."""
         version = await asyncio.to_thread(_hash_of_files, program_of(self._spec))
-        return [f"{self._spec.options['program']} ({version})"]
+        return [f"{MaelstromOptions.of(self._spec).program} ({version})"]
 
     async def _await_service(self) -> None:
         """Read until the reply is not error 11 (unavailable), for instance until there is a leader."""
@@ -251,7 +240,7 @@ def program_of(spec: TestSpec) -> list[str]:
         RequestError: there is none.
     """
     try:
-        argv = shlex.split(str(spec.options.get("program", "")))
+        argv = shlex.split(MaelstromOptions.of(spec).program)
     except ValueError as error:
         raise RequestError(f"option program: {error}") from None
     if not argv:

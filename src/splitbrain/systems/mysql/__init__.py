@@ -1,17 +1,13 @@
-"""MariaDB, MySQL and what speaks their protocol: servers of the test's own, or some that run already.
+"""MariaDB, MySQL, and databases that use their protocol.  Generic SQL code is in ``systems/sql``.
 
-What they have in common with other databases is in ``systems/sql``.
-
-    system.py      what splitbrain asks of any system: which faults, which nodes, how to start
-    launch.py      what a node runs: makes a database in its directory, and becomes its server
-    endpoints.py   the addresses of servers that run already
-    session.py     connections, and the SQL dialect
-    outcome.py     which errors mean that a statement has certainly failed
-    replicas.py    a primary with replicas
-    galera.py      a cluster of Galera
-    causes.py      which setting lets an anomaly happen
+system.py       the system: options, fault model, how to start it, and causes of anomalies
+launch.py       the script that a node runs
+endpoints.py    the URLs of existing servers
+session.py      connections, their errors, and the SQL dialect
+replication.py  a primary with replicas, or a Galera cluster
 """
 
-from splitbrain.systems.mysql.system import OPTIONS, MySql
+from splitbrain.systems.mysql.system import MySql, MySqlOptions
 
 SYSTEMS = {"mysql": MySql, "mariadb": MySql}
+OPTIONS = MySqlOptions.declarations()

@@ -10,22 +10,28 @@ import secrets
 import subprocess
 from collections.abc import Awaitable, Mapping
 from itertools import cycle
-from typing import Final
+from typing import Final, Literal
 
 from splitbrain.contracts.fault import BETWEEN_NODES, Fault, Limit
-from splitbrain.contracts.option import Option, values_of
+from splitbrain.contracts.option import option
+from splitbrain.contracts.shared_options import ConsistencyOptions
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import RunningSystem
 from splitbrain.contracts.testbed import Links, Node, Program, Testbed
 from splitbrain.env import Pacer
 from splitbrain.env.random import Random
 from splitbrain.errors import RequestError, Unsupported
+from splitbrain.substrates.addresses import split_address
 from splitbrain.substrates.tools.programs import find_program
+from splitbrain.systems.endpoints import has_endpoints
 from splitbrain.systems.existing_system import (
+    READ_FROM,
     DatabaseSystem,
+    ReplicationOptions,
     may_have_failed,
+    reads_own_node,
     refuse_faults,
-    refuse_value,
+    reject_value,
 )
 from splitbrain.systems.mysql.endpoints import Server, servers_of
 from splitbrain.systems.mysql.launch import JOIN, USER, command
@@ -77,43 +83,47 @@ _ISOLATION: Final[Mapping[str, str]] = {
 According to the manual, all reads of a transaction at repeatable read use the snapshot of the first
 one. That is snapshot isolation, which needs ``innodb_snapshot_isolation``.
 """
-OPTIONS = {
-    "innodb-snapshot-isolation": Option(
-        words="mysql, started by the test: on refuses to change rows that are newer than the "
-        "transaction's snapshot (default: the server's, on since MariaDB 11.6)",
-        one_of=("on", "off"),
-    ),
-    "wsrep-sync-wait": Option(
-        words="mysql, replication=galera: 1 lets each read wait until its node has applied "
-        "all earlier commits; a sum, with 2 for UPDATE and DELETE, 4 for INSERT, 8 for "
-        "SHOW",
-        default=0,
-        between=(0, 15),
-        whole=True,
-    ),
-    "innodb-flush-log-at-trx-commit": Option(
-        words="mysql, started by the test: 2 syncs commits once a second, so that a loss of power "
-        "takes some; 0 also writes them only then (default: the server's, 1)",
-        between=(0, 2),
-        whole=True,
-    ),
-    "log-bin": Option(
-        words="mysql, started by the test: on writes the binary log, without which others "
-        "may read a commit that a kill still loses",
-        default="off",
-        one_of=("on", "off"),
-    ),
-}
 _GALERA: Final = "galera"
 _REPLICATION: Final = ("asynchronous", "semi-synchronous", _GALERA)
-_READ_FROM: Final = ("leader", "eventual")
+
+
+class MySqlOptions(ReplicationOptions, owner="mysql"):
+    innodb_snapshot_isolation: Literal["on", "off"] | None = option(
+        None,
+        "With on, servers that the test starts reject changes to rows that are newer than the "
+        "transaction's snapshot.  The server's default is on since MariaDB 11.6.",
+    )
+    wsrep_sync_wait: int = option(
+        0,
+        "With replication=galera, the statements that wait until their node has applied all earlier "
+        "commits: the sum of 1 for reads, 2 for UPDATE and DELETE, 4 for INSERT and 8 for SHOW.",
+        between=(0, 15),
+    )
+    innodb_flush_log_at_trx_commit: int | None = option(
+        None,
+        "When servers that the test starts flush their log.  With 1, the server's default, they sync "
+        "each commit.  With 2 they sync once a second, so a power loss may lose commits.  With 0 "
+        "they also write only once a second.",
+        between=(0, 2),
+    )
+    log_bin: Literal["on", "off"] = option(
+        "off",
+        "Whether servers that the test starts write the binary log.  Without it, other clients may "
+        "read a commit that a kill can still lose.",
+    )
 
 
 def replication_of(spec: TestSpec) -> str:
     """The kind of replication; empty for a single server, and for existing ones."""
-    if len(spec.nodes) == 1 or "endpoints" in spec.options:
+    if len(spec.nodes) == 1 or has_endpoints(spec):
         return ""
-    return str(spec.options.get("replication", _REPLICATION[0]))
+    return MySqlOptions.of(spec).replication or _REPLICATION[0]
+
+
+def _galera_reads_lag(spec: TestSpec) -> bool:
+    return replication_of(spec) == _GALERA and not reads_wait(
+        MySqlOptions.of(spec).wsrep_sync_wait
+    )
 
 
 def refuse_without_snapshot_isolation() -> None:
@@ -152,10 +162,8 @@ class MySql(DatabaseSystem):
         """About how long it takes until clients are served again after a failure."""
         return _REJOIN_S if replication_of(spec) == _GALERA else self.election_s
 
-    def op_timeout_s(self, spec: TestSpec) -> float:
-        """How long a client waits for one statement."""
-        default_s = _REJOIN_S if replication_of(spec) else super().op_timeout_s(spec)
-        return float(spec.options.get("op-timeout", default_s))
+    def default_op_timeout_s(self, spec: TestSpec) -> float:
+        return _REJOIN_S if replication_of(spec) else super().default_op_timeout_s(spec)
 
     def level(self, spec: TestSpec) -> str:
         """What transactions promise at the test's setting.
@@ -165,15 +173,12 @@ class MySql(DatabaseSystem):
         Galera, unless reads wait; and between its nodes the strictest level is snapshot isolation.
         A replica applies commits late, in the order of its primary.
         """
-        level, option = _ISOLATION[isolation_of(spec)], values_of(OPTIONS, spec.options)
-        galera = replication_of(spec) == _GALERA
-        if galera:
+        level, replication = _ISOLATION[isolation_of(spec)], replication_of(spec)
+        if replication == _GALERA:
             level = level.replace("serializable", "snapshot-isolation")
-        if "endpoints" in spec.options or (
-            galera and not reads_wait(option["wsrep-sync-wait"])
-        ):
+        if has_endpoints(spec) or _galera_reads_lag(spec):
             return f"strong-session-{level}"
-        if replication_of(spec) and not galera and option.get("read-from") == "eventual":
+        if replication not in ("", _GALERA) and reads_own_node(spec):
             return level
         return f"strong-{level}"
 
@@ -182,18 +187,13 @@ class MySql(DatabaseSystem):
 
         Partitions and pauses are outside if they make reads of single keys stale.
         """
-        options = values_of(OPTIONS, spec.options)
-        reads_may_lag = options.get("read-from") == "eventual" or (
-            replication_of(spec) == _GALERA and not reads_wait(options["wsrep-sync-wait"])
-        )
-        if reads_may_lag and spec.vocabulary == "kv" and options.get("promise") != "eventual":
+        reads_may_lag = reads_own_node(spec) or _galera_reads_lag(spec)
+        promise = ConsistencyOptions.of(spec).promise
+        if reads_may_lag and spec.vocabulary == "kv" and promise != "eventual":
             return {Fault.KILL: Limit()}
-        survives_power_loss = len(spec.nodes) == 1 and spec.options.get("log-bin") != "on"
-        return (
-            {**self.fault_model, Fault.POWER: Limit()}
-            if survives_power_loss
-            else self.fault_model
-        )
+        if len(spec.nodes) == 1 and MySqlOptions.of(spec).log_bin == "off":
+            return {**self.fault_model, Fault.POWER: Limit()}
+        return self.fault_model
 
     def explain(
         self, spec: TestSpec, kind: str, settings: Mapping[str, str] | None = None
@@ -224,22 +224,24 @@ class MySql(DatabaseSystem):
             refuse_faults(spec)
             return
         refuse_existing_containers(spec, "MariaDB")
-        replication, read_from = replication_of(spec), spec.options.get("read-from", "leader")
+        replication, read_from = replication_of(spec), ConsistencyOptions.of(spec).read_from
         if replication:
-            refuse_value(spec, "replication", "mysql", _REPLICATION)
-        if read_from not in _READ_FROM or (read_from == "eventual" and replication == _GALERA):
+            reject_value("replication", replication, "mysql", _REPLICATION)
+        if read_from not in READ_FROM or (read_from == "eventual" and replication == _GALERA):
             raise RequestError(
                 f"option read-from={read_from}: mysql has leader, and with replicas eventual; a "
                 "Galera node reads its own data"
             )
         self.refuse_control(spec)
         self.refuse_missing(spec)
-        if "innodb-snapshot-isolation" in spec.options and spec.substrate in ON_THIS_MACHINE:
+        snapshots = MySqlOptions.of(spec).innodb_snapshot_isolation
+        if snapshots is not None and spec.substrate in ON_THIS_MACHINE:
             refuse_without_snapshot_isolation()
 
     def program(self, spec: TestSpec, node: Node, links: Links) -> Program:
         """What the node runs; a restart finds the database of the first start."""
-        host, _, port = node.address.rpartition(":")
+        options = MySqlOptions.of(spec)
+        host, port = split_address(node.address)
         settings = [
             f"--bind-address={host}",
             f"--port={port}",
@@ -247,19 +249,16 @@ class MySql(DatabaseSystem):
             f"--innodb-lock-wait-timeout={max(1, int(self.op_timeout_s(spec) / 2))}",
             f"--max-connections={100 + 4 * spec.concurrency}",  # a paused server keeps old ones
         ]
-        snapshots = spec.options.get("innodb-snapshot-isolation")
-        if snapshots is not None:
+        if (snapshots := options.innodb_snapshot_isolation) is not None:
             settings.append(f"--innodb-snapshot-isolation={snapshots}")
-        flush = spec.options.get("innodb-flush-log-at-trx-commit")
-        if flush is not None:
+        if (flush := options.innodb_flush_log_at_trx_commit) is not None:
             settings.append(f"--innodb-flush-log-at-trx-commit={flush}")
-        if spec.options.get("log-bin") == "on":
+        if options.log_bin == "on":
             settings.append("--log-bin=binlog")
         first_start = ""
         replication = replication_of(spec)
         if replication == _GALERA:
-            sync_wait = values_of(OPTIONS, spec.options)["wsrep-sync-wait"]
-            settings += galera_settings(node, links, sync_wait)
+            settings += galera_settings(node, links, options.wsrep_sync_wait)
             first_start = "--wsrep-new-cluster" if node.name == spec.nodes[0] else JOIN
         elif replication:
             index = spec.nodes.index(node.name)
@@ -271,8 +270,8 @@ class MySql(DatabaseSystem):
         )
 
     def _server(self, address: str) -> Server:
-        host, _, port = address.rpartition(":")
-        return Server(host=host, port=int(port), user=USER, password=self._password, tls=False)
+        host, port = split_address(address)
+        return Server(host=host, port=port, user=USER, password=self._password, tls=False)
 
     async def start(
         self, spec: TestSpec, testbed: Testbed, random: Random, pacer: Pacer
@@ -320,16 +319,15 @@ def cause_of(
     >>> cause_of(spec, "lost-update", "", {"innodb_snapshot_isolation": "ON"})
     ''
     """
-    options = spec.options
     if settings is None:
-        settings = {} if "endpoints" in options else _initial_settings(spec, replication)
+        settings = {} if has_endpoints(spec) else _initial_settings(spec, replication)
     if is_late(kind):
         if says(settings, "wsrep_on", "ON") and not reads_wait(settings["wsrep_sync_wait"]):
             return (
                 f"with wsrep_sync_wait={settings['wsrep_sync_wait']} a Galera node answers "
                 "reads before it has applied the latest commits of the other nodes"
             )
-        if replication not in ("", "galera") and options.get("read-from") == "eventual":
+        if replication not in ("", _GALERA) and reads_own_node(spec):
             return "read-from=eventual reads from replicas, which lag behind the primary"
     synced_late = says(settings, "innodb_flush_log_at_trx_commit", "2")
     if kind in SINGLE_KEYS and synced_late and may_have_failed(spec, "power"):
@@ -355,7 +353,7 @@ def cause_of(
                 "without its binary log (log_bin=OFF) other transactions see a commit before "
                 "it is on disk, and a kill or a failed sync may lose it"
             )
-    repeatable_read = spec.vocabulary == "txn" and options.get("isolation") == "repeatable-read"
+    repeatable_read = spec.vocabulary == "txn" and isolation_of(spec) == "repeatable-read"
     if (
         repeatable_read
         and kind in _FORBIDDEN_BY_SNAPSHOTS
@@ -379,12 +377,10 @@ def reads_wait(sync_wait: object) -> bool:
 
 def _initial_settings(spec: TestSpec, replication: str) -> Mapping[str, str]:
     """The settings of MariaDB 10.11 as the test's options make them."""
-    options = spec.options
+    options = MySqlOptions.of(spec)
     return {
-        "innodb_snapshot_isolation": str(
-            options.get("innodb-snapshot-isolation", "off")
-        ).upper(),
-        "log_bin": str(options.get("log-bin", "off")).upper(),
-        "wsrep_on": "ON" if replication == "galera" else "OFF",
-        "wsrep_sync_wait": str(options.get("wsrep-sync-wait", 0)),
+        "innodb_snapshot_isolation": (options.innodb_snapshot_isolation or "off").upper(),
+        "log_bin": options.log_bin.upper(),
+        "wsrep_on": "ON" if replication == _GALERA else "OFF",
+        "wsrep_sync_wait": str(options.wsrep_sync_wait),
     }

@@ -1,17 +1,13 @@
-"""PostgreSQL, and databases with its protocol: servers that the test starts, or existing ones.
+"""PostgreSQL, and databases that use its protocol.  Generic SQL code is in ``systems/sql``.
 
-To add another database you may copy this package:
-
-    system.py      the system: fault model, options, how to start it
-    launch.py      what a node runs: creates a database, and becomes its server
-    endpoints.py   the addresses of servers that run already
-    replicated.py  the same for a primary and its standbys
-    members.py     watches those servers, and has them follow the primary
-    failover.py    which server is the primary
-    session.py     connections, and the SQL dialect (the rest: systems/sql)
-    outcome.py     which errors mean that a statement has certainly failed
+system.py      the system: options, fault model, how to start it, and causes of anomalies
+launch.py      the script that a node runs
+session.py     connections, their errors, and the SQL dialect
+failover.py    decides which server is the primary
+replicated.py  monitors a primary and its standbys, and carries out those decisions
 """
 
-from splitbrain.systems.postgres.system import OPTIONS, Postgres
+from splitbrain.systems.postgres.system import Postgres, PostgresOptions
 
 SYSTEMS = {"postgres": Postgres}
+OPTIONS = PostgresOptions.declarations()

@@ -20,6 +20,7 @@ from psycopg import sql
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.testbed import Node, Testbed
 from splitbrain.errors import Definite, Undetermined
+from splitbrain.substrates.addresses import split_address
 from splitbrain.systems.postgres.failover import (
     Copy,
     Group,
@@ -278,5 +279,5 @@ class Replicated(replicated.Replicated):
 
 def _source(address: str) -> str:
     """The connection string of a standby; the password is in its environment, and so not in its log."""
-    host, _, port = address.rpartition(":")
+    host, port = split_address(address)
     return f"host={host} port={port} user={USER} sslmode=disable gssencmode=disable"

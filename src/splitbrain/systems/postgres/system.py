@@ -11,23 +11,28 @@ import secrets
 from collections.abc import Awaitable, Mapping
 from itertools import cycle
 from pathlib import Path
-from typing import Final
+from typing import Final, Literal
 
 from splitbrain.checkers.kind_order import NODE_CRASH
 from splitbrain.contracts.fault import DISK_FAULTS, Fault, Limit
-from splitbrain.contracts.option import Option, values_of
+from splitbrain.contracts.option import option
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import RunningSystem
 from splitbrain.contracts.testbed import Node, Program, Testbed
 from splitbrain.env import Pacer
 from splitbrain.env.random import Random
 from splitbrain.errors import NotInstalled, Unsupported
-from splitbrain.systems import failover
+from splitbrain.substrates.addresses import split_address
+from splitbrain.systems.endpoints import has_endpoints
 from splitbrain.systems.existing_system import (
     DatabaseSystem,
+    FailoverOptions,
+    ReplicationOptions,
     may_have_failed,
+    reads_own_node,
     refuse_faults,
-    refuse_value,
+    reject_read_from,
+    reject_value,
 )
 from splitbrain.systems.postgres import launch
 from splitbrain.systems.postgres.failover import Group, settings_of
@@ -54,30 +59,19 @@ _ISOLATION: Final[Mapping[str, str]] = {
 }
 """PostgreSQL's isolation levels, each with the consistency model that it promises."""
 _REPLICATION: Final = ("synchronous", "asynchronous")
-_READ_FROM: Final = ("leader", "eventual")
-"""Which server is read from: the primary, or that of the client's node, which may be stale."""
-OPTIONS = {
-    "synchronous-commit": Option(
-        words=(
-            "postgres, started by the test: off acknowledges a commit before it is on "
-            "disk, so that a kill may lose it"
-        ),
-        default="on",
-        one_of=("on", "off"),
-    ),
-    "fsync": Option(
-        words="postgres, started by the test: off syncs nothing, so that a loss of power takes "
-        "commits or the whole database",
-        default="on",
-        one_of=("on", "off"),
-    ),
-    "replication": Option(
-        words="several nodes, how commits are replicated: postgres (synchronous) or "
-        "asynchronous; mysql (asynchronous), semi-synchronous or galera",
-        one_of=("synchronous", "asynchronous", "semi-synchronous", "galera"),
-    ),
-    **failover.OPTIONS,
-}
+
+
+class PostgresOptions(FailoverOptions, ReplicationOptions, owner="postgres"):
+    synchronous_commit: Literal["on", "off"] = option(
+        "on",
+        "With off, servers that the test starts acknowledge a commit before it is on disk, so a kill "
+        "may lose it.",
+    )
+    fsync: Literal["on", "off"] = option(
+        "on",
+        "With off, servers that the test starts never sync, so a power loss may lose commits or "
+        "corrupt the database.",
+    )
 
 
 class Postgres(DatabaseSystem):
@@ -96,7 +90,7 @@ class Postgres(DatabaseSystem):
 
     def election_timeout_s(self, spec: TestSpec) -> float:
         """About how long it takes until clients are served again after a failure."""
-        if len(spec.nodes) == 1 or "endpoints" in spec.options:
+        if len(spec.nodes) == 1 or has_endpoints(spec):
             return self.election_s
         return self.election_s + group_of(spec).patience_s
 
@@ -115,9 +109,9 @@ class Postgres(DatabaseSystem):
         visible on the primary: a long fork.
         """
         level = _ISOLATION[isolation_of(spec)]
-        if "endpoints" in spec.options:
+        if has_endpoints(spec):
             return f"strong-session-{level}"
-        if len(spec.nodes) > 1 and spec.options.get("read-from") == "eventual":
+        if len(spec.nodes) > 1 and reads_own_node(spec):
             return level if level == "read-committed" else "parallel-snapshot-isolation"
         return f"strong-{level}"
 
@@ -145,17 +139,19 @@ class Postgres(DatabaseSystem):
             return
         refuse_existing_containers(spec, "PostgreSQL")
         self.refuse_control(spec)
-        refuse_value(spec, "read-from", "PostgreSQL", _READ_FROM)
-        refuse_value(spec, "replication", "PostgreSQL", _REPLICATION)
+        reject_read_from(spec, "PostgreSQL")
+        reject_value(
+            "replication", PostgresOptions.of(spec).replication, "PostgreSQL", _REPLICATION
+        )
         if spec.substrate in ON_THIS_MACHINE:
             find_binaries(several=len(spec.nodes) > 1)
 
     def program(self, spec: TestSpec, node: Node, links: Mapping[str, str]) -> Program:
         """What the node runs; a restart finds the database of the first start."""
-        options = values_of(OPTIONS, spec.options)
+        options = PostgresOptions.of(spec)
         settings = [
-            f"synchronous_commit={options['synchronous-commit']}",
-            f"fsync={options['fsync']}",
+            f"synchronous_commit={options.synchronous_commit}",
+            f"fsync={options.fsync}",
             "deadlock_timeout=100",  # the default of 1 s is too long for a short test
             f"lock_timeout={round(500 * self.op_timeout_s(spec))}",
             f"max_connections={100 + 4 * spec.concurrency}",  # a paused server keeps old connections
@@ -209,7 +205,7 @@ class Postgres(DatabaseSystem):
 
     def _server(self, address: str) -> str:
         """The connection string; it overrides PG* variables, which are for the user's own servers."""
-        host, _, port = address.rpartition(":")
+        host, port = split_address(address)
         return (
             f"host={host} hostaddr={host} port={port} dbname=postgres user={USER} "
             f"password={self._password} sslmode=disable gssencmode=disable channel_binding=prefer "
@@ -218,11 +214,11 @@ class Postgres(DatabaseSystem):
 
 
 def group_of(spec: TestSpec) -> Group:
-    options = values_of(OPTIONS, spec.options)
+    options = PostgresOptions.of(spec)
     return Group(
         nodes=spec.nodes,
-        synchronous=options["replication"] != "asynchronous",
-        patience_s=float(options["failover-after-s"]),
+        synchronous=options.replication != "asynchronous",
+        patience_s=options.failover_after_s,
     )
 
 
@@ -255,9 +251,9 @@ def cause_of(spec: TestSpec, kind: str, settings: Mapping[str, str]) -> str:
         return "with fsync=off a crash of the machine may damage the database"
     if not is_late(kind):
         return ""
-    if len(spec.nodes) > 1 and spec.options.get("read-from") == "eventual":
+    if len(spec.nodes) > 1 and reads_own_node(spec):
         return "read-from=eventual reads from standbys, which lag behind the primary"
-    existing = "endpoints" in spec.options
+    existing = has_endpoints(spec)
     if existing and says(settings, "in_hot_standby", "on"):
         return "one of the servers is a standby, which lags behind the primary"
     if says(settings, "synchronous_commit", "off") and may_have_failed(spec, "kill", "power"):

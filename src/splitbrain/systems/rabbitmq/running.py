@@ -9,17 +9,16 @@ from typing import Any, Final
 import aiormq
 import msgspec
 
-from splitbrain.contracts.option import values_of
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.testbed import Testbed
 from splitbrain.contracts.workload import Queues
 from splitbrain.errors import Definite, HostError, NodeFailed, Undetermined
+from splitbrain.substrates.addresses import split_address
 from splitbrain.systems.endpoints import Endpoint, secret_of, tls_of
 from splitbrain.systems.existing_system import ExistingSystem
 from splitbrain.systems.program import Prefixed, ProgramSystem, Running
 from splitbrain.systems.rabbitmq.session import Broker, Ledger, Session
 from splitbrain.systems.rabbitmq.settings import (
-    OPTIONS,
     Version,
     logged_version,
     member_name,
@@ -92,7 +91,7 @@ class Cluster(Running):
         return True
 
     def _refuse(self, node: str, version: Version) -> None:
-        refuse_version(node, version, values_of(OPTIONS, self._spec.options), started=True)
+        refuse_version(node, version, self._spec.options, started=True)
 
     async def server_versions(self) -> Sequence[str]:
         return await _versions_of(map(self._broker_at, self._testbed.nodes), self._ledger)
@@ -101,7 +100,9 @@ class Cluster(Running):
         """The settings of the first node; all nodes have the same."""
         node = next(iter(self._testbed.nodes.values()))
         name = member_name(node.name, node.address, self._spec)
-        return await settings_of(node, name=name, port=node.ports["dist"].rpartition(":")[2])
+        return await settings_of(
+            node, name=name, port=str(split_address(node.ports["dist"])[1])
+        )
 
     async def queue(self, node: str) -> Queues:
         others = [name for name in self._testbed.nodes if name != node]
@@ -142,8 +143,8 @@ class Cluster(Running):
         await super().stop()
 
     def _broker_at(self, node: str) -> Broker:
-        host, _, port = self._testbed.client_address(node).rpartition(":")
-        return msgspec.structs.replace(self._broker, host=host, port=int(port))
+        host, port = split_address(self._testbed.client_address(node))
+        return msgspec.structs.replace(self._broker, host=host, port=port)
 
 
 class ExistingBrokers(ExistingSystem):
@@ -158,7 +159,7 @@ class ExistingBrokers(ExistingSystem):
     ) -> None:
         super().__init__(spec, endpoints, self._open, self._delete)
         self._ledger = ledger
-        self._options = values_of(OPTIONS, spec.options)
+        self._options = spec.options
         self._brokers = {endpoint.url: _broker_of(endpoint, broker) for endpoint in endpoints}
 
     async def server_versions(self) -> Sequence[str]:

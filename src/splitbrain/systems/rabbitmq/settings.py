@@ -7,12 +7,13 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
-from typing import Any, Final
+from typing import Any, Final, Literal
 
-from splitbrain.contracts.option import Option
+from splitbrain.contracts.option import Options, option
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.testbed import Node
 from splitbrain.errors import HostError
+from splitbrain.substrates.addresses import split_address
 
 Version = tuple[int, ...]
 
@@ -36,30 +37,20 @@ halt().
 """
 
 
-OPTIONS = {
-    "queue-type": Option(
-        words=(
-            "rabbitmq: quorum queues, or classic queues, which are mirrored if the test "
-            "starts the cluster"
-        ),
-        default="quorum",
-        one_of=("quorum", "classic"),
-    ),
-    "partition-handling": Option(
-        words="rabbitmq, started by the test: cluster_partition_handling",
-        default="pause_minority",
-        one_of=("pause_minority", "autoheal", "ignore"),
-    ),
-    "net-ticktime-s": Option(
-        words=(
-            "rabbitmq, started by the test: seconds after which a silent node is "
-            "considered down"
-        ),
-        default=2,
+class RabbitOptions(Options, owner="rabbitmq"):
+    queue_type: Literal["quorum", "classic"] = option(
+        "quorum",
+        "Type of the queues.  Classic queues are mirrored if the test starts the cluster.",
+    )
+    partition_handling: Literal["pause_minority", "autoheal", "ignore"] = option(
+        "pause_minority",
+        "The setting cluster_partition_handling of brokers that the test starts.",
+    )
+    net_ticktime_s: int = option(
+        2,
+        "Seconds after which brokers that the test starts consider a silent node to be down.",
         between=(1, 600),
-        whole=True,
-    ),
-}
+    )
 
 
 def release_of(properties: Mapping[str, Any]) -> str:
@@ -97,7 +88,7 @@ def refuse_version(
     Args:
         place: the broker, for the message.
         version: of the broker; empty: unknown, which is accepted.
-        option: the test's.
+        option: the options of the test's spec.
         started: by the test, which then mirrors classic queues.
 
     Raises:
@@ -105,7 +96,8 @@ def refuse_version(
     """
     if not version:
         return
-    kind, handling = option["queue-type"], option["partition-handling"]
+    options = RabbitOptions.of(option)
+    kind, handling = options.queue_type, options.partition_handling
     if kind == "quorum" and version < _QUORUM_QUEUES:
         problem = "has no quorum queues; choose --option queue-type=classic"
     elif started and kind == "classic" and version >= _NO_MIRRORS:
@@ -144,7 +136,7 @@ async def settings_of(node: Node, *, name: str, port: str) -> Mapping[str, str]:
 
 def member_name(node: str, address: str, spec: TestSpec) -> str:
     """The name by which brokers know a node; on ``local`` each has a loopback address of its own."""
-    host, _, port = address.rpartition(":")
+    host, port = split_address(address)
     if spec.substrate == "local":
-        host = f"127.{int(port) >> 8}.{int(port) & 255}.1"
+        host = f"127.{port >> 8}.{port & 255}.1"
     return f"{node}@{host}"

@@ -10,16 +10,16 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from splitbrain.contracts.fault import Fault, Limit
-from splitbrain.contracts.option import values_of
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import RunningSystem
 from splitbrain.contracts.testbed import Links, Node, Program, Testbed
 from splitbrain.env import Pacer
 from splitbrain.env.random import Random
-from splitbrain.systems.endpoints import endpoints_of
+from splitbrain.substrates.addresses import split_address
+from splitbrain.systems.endpoints import endpoints_of, has_endpoints
 from splitbrain.systems.existing_system import DatabaseSystem, refuse_faults
 from splitbrain.systems.program import need_driver
-from splitbrain.systems.rabbitmq.settings import OPTIONS, member_name
+from splitbrain.systems.rabbitmq.settings import RabbitOptions, member_name
 
 _SCHEMES: Final = {"amqp": 5672, "amqps": 5671}
 _USER: Final = "splitbrain"
@@ -65,9 +65,8 @@ class RabbitMQ(DatabaseSystem):
         """How long a partition lasts for clients: until it is detected, and the broker has rejoined."""
         return _detection_s(spec) + _REJOIN_S
 
-    def op_timeout_s(self, spec: TestSpec) -> float:
-        """How long a client waits for one answer."""
-        return float(spec.options.get("op-timeout", 2 * _detection_s(spec)))
+    def default_op_timeout_s(self, spec: TestSpec) -> float:
+        return 2 * _detection_s(spec)
 
     def level(self, spec: TestSpec) -> str:
         """A lost acknowledgement causes a redelivery."""
@@ -75,7 +74,7 @@ class RabbitMQ(DatabaseSystem):
 
     def withstands(self, spec: TestSpec) -> Mapping[Fault, Limit]:
         """Faults that lose no confirmed message; mirrored queues lose some in a partition."""
-        if spec.options.get("queue-type") != "classic":
+        if RabbitOptions.of(spec).queue_type != "classic":
             return self.fault_model
         return {Fault.KILL: Limit(nodes="minority"), Fault.CLIENT_LINKS: Limit()}
 
@@ -84,11 +83,11 @@ class RabbitMQ(DatabaseSystem):
     ) -> str:
         """Why confirmed messages may be lost, by how the brokers handle partitions."""
         if settings is None:  # an old run, whose brokers were not asked for them
-            settings = {} if "endpoints" in spec.options else _initial_settings(spec)
+            settings = {} if has_endpoints(spec) else _initial_settings(spec)
         handling = settings.get("partition-handling", "")
         if kind != "lost-element" or handling not in _HANDLING_EFFECTS:
             return ""
-        if values_of(OPTIONS, spec.options)["queue-type"] == "classic":
+        if RabbitOptions.of(spec).queue_type == "classic":
             cause = (
                 "in a partition each side promotes a mirror of the queue and confirms messages"
             )
@@ -127,13 +126,13 @@ class RabbitMQ(DatabaseSystem):
         addresses = {node.name: node.address, **links}
         members = {name: member_name(name, addresses[name], spec) for name in spec.nodes}
         first_address = {node.name: node.ports["dist"], **links.at("dist")}[spec.nodes[0]]
-        member, port = members[node.name], first_address.rpartition(":")[2]
+        member, port = members[node.name], split_address(first_address)[1]
         host = member.rpartition("@")[2]
-        options = values_of(OPTIONS, spec.options)
+        options = RabbitOptions.of(spec)
         settings = {
             "listeners.tcp.1": node.address,
             "loopback_users": "none",
-            "cluster_partition_handling": options["partition-handling"],
+            "cluster_partition_handling": options.partition_handling,
             "cluster_formation.peer_discovery_backend": "classic_config",
             **{
                 f"cluster_formation.classic_config.nodes.{number}": member
@@ -153,7 +152,7 @@ class RabbitMQ(DatabaseSystem):
                 "SPLITBRAIN_COOKIE": self._cookie,
                 "RABBITMQ_NODENAME": member,
                 "RABBITMQ_USE_LONGNAME": "true",
-                "ERL_EPMD_PORT": node.ports["epmd"].rpartition(":")[2],
+                "ERL_EPMD_PORT": str(split_address(node.ports["epmd"])[1]),
                 "ERL_EPMD_ADDRESS": host,
                 "RABBITMQ_CONF_ENV_FILE": "/dev/null",
                 "RABBITMQ_CONFIG_FILE": f"{node.config_dir}/rabbitmq.conf",
@@ -162,7 +161,7 @@ class RabbitMQ(DatabaseSystem):
                 "RABBITMQ_LOG_BASE": f"{data}/log",
                 "RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS": (
                     f"-name {member} -start_epmd false -erl_epmd_port {port} "
-                    f"-kernel net_ticktime {options['net-ticktime-s']} "
+                    f"-kernel net_ticktime {options.net_ticktime_s} "
                     f"inet_dist_use_interface {{{host.replace('.', ',')}}} "
                     "+sbwt none +sbwtdcpu none +sbwtdio none"
                 ),
@@ -176,7 +175,7 @@ class RabbitMQ(DatabaseSystem):
             },
         )
 
-    def _definitions(self, options: Mapping[str, Any]) -> Mapping[str, Any]:
+    def _definitions(self, options: RabbitOptions) -> Mapping[str, Any]:
         """The initial definitions: the test's user, and the policy that mirrors queues."""
         salt = b"salt"
         digest = hashlib.sha256(salt + self._password.encode()).digest()
@@ -200,7 +199,7 @@ class RabbitMQ(DatabaseSystem):
             "permissions": [
                 {"user": _USER, "vhost": "/", "configure": ".*", "write": ".*", "read": ".*"}
             ],
-            "policies": [mirrored] if options["queue-type"] == "classic" else [],
+            "policies": [mirrored] if options.queue_type == "classic" else [],
         }
 
     async def start(
@@ -209,31 +208,31 @@ class RabbitMQ(DatabaseSystem):
         from splitbrain.systems.rabbitmq.running import Cluster, ExistingBrokers
         from splitbrain.systems.rabbitmq.session import HEARTBEAT_S, Broker, Ledger
 
-        options = values_of(OPTIONS, spec.options)
+        options = RabbitOptions.of(spec)
         broker = Broker(
             user=_USER,
             password=self._password,
             timeout_s=self.op_timeout_s(spec),
-            arguments={"x-queue-type": options["queue-type"]},
+            arguments={"x-queue-type": options.queue_type},
         )
-        ledger = Ledger(2 * max(HEARTBEAT_S, options["net-ticktime-s"]) + _MARGIN_S)
+        ledger = Ledger(2 * max(HEARTBEAT_S, options.net_ticktime_s) + _MARGIN_S)
         endpoints = endpoints_of(spec, _SCHEMES)
         if endpoints:
             return ExistingBrokers(spec, endpoints, broker, ledger)
         await self.launch(spec, testbed)
-        handling = options["partition-handling"]
+        handling = options.partition_handling
         heals = handling == "autoheal" or (
-            handling == "pause_minority" and options["queue-type"] == "classic"
+            handling == "pause_minority" and options.queue_type == "classic"
         )
         return Cluster(self, spec, testbed, broker, ledger, heals=heals)
 
 
 def _detection_s(spec: TestSpec) -> float:
     """How long it takes until a silent node is considered down."""
-    return 1.25 * float(values_of(OPTIONS, spec.options)["net-ticktime-s"])
+    return 1.25 * RabbitOptions.of(spec).net_ticktime_s
 
 
 def _initial_settings(spec: TestSpec) -> Mapping[str, str]:
-    options = values_of(OPTIONS, spec.options)
-    mirrored = "true" if options["queue-type"] == "classic" else "false"
-    return {"partition-handling": options["partition-handling"], "mirrored": mirrored}
+    options = RabbitOptions.of(spec)
+    mirrored = "true" if options.queue_type == "classic" else "false"
+    return {"partition-handling": options.partition_handling, "mirrored": mirrored}

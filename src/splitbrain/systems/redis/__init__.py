@@ -1,17 +1,13 @@
-"""Redis, Valkey, and databases with their protocol: servers that the test starts, or existing ones.
+"""Redis, Valkey, and databases that use their protocol.
 
-system.py        the systems: options, fault model, how to start them
-node.py          what a node runs, and its first configuration
-running.py       those servers, and which of them clients use
-existing_servers.py  servers that run already
-line.py          connections
-settings.py      reads the settings of a server
-causes.py        which of them explain a lost write
-session.py       the vocabulary kv: each operation is one command
-transactions.py  the vocabulary txn, by WATCH, MULTI and EXEC
-outcome.py       which errors mean that a command has certainly failed
+system.py      the systems: options, fault model, how to start them, and causes of lost writes
+node.py        what a node runs, and its initial configuration
+connection.py  commands and their errors, sentinels, and the settings of a server
+sessions.py    the vocabularies ``kv`` and ``txn``
+running.py     servers that the test has started, and existing ones
 """
 
-from splitbrain.systems.redis.system import OPTIONS, Redis, Valkey
+from splitbrain.systems.redis.system import Redis, RedisOptions, Valkey
 
 SYSTEMS = {"redis": Redis, "valkey": Valkey}
+OPTIONS = RedisOptions.declarations()

@@ -16,6 +16,7 @@ from redis.exceptions import ConnectionError as NoConnection
 from redis.exceptions import RedisError, ResponseError
 
 from splitbrain.errors import Definite, Undetermined
+from splitbrain.substrates.addresses import split_address
 from splitbrain.systems.redis.node import PRIMARY
 
 _DEFINITE: Final[Mapping[str, str]] = {
@@ -109,11 +110,11 @@ async def connected(
     Raises:
         RedisError: the server does not answer, or refuses the login.
     """
-    host, _, port = address.rpartition(":")
+    host, port = split_address(address)
     connection_class: Any = Connection if tls is None else SSLConnection
     connection: Connection = connection_class(
         host=host.strip("[]"),
-        port=int(port),
+        port=port,
         username=username or None,
         password=password or None,
         db=database,
@@ -284,9 +285,8 @@ class Guide:
                 continue
 
     async def _ask(self, sentinels: Sequence[str]) -> str:
-        addresses = (address.rpartition(":") for address in sentinels)
         client = Sentinel(
-            [(host, int(port)) for host, _, port in addresses],
+            [split_address(address) for address in sentinels],
             sentinel_kwargs={
                 "password": self._password,
                 "protocol": 2,

@@ -12,6 +12,8 @@ from typing import Any, Final
 
 import msgspec
 
+from splitbrain.substrates.addresses import split_address
+
 PRIMARY: Final = "splitbrain"
 """The sentinels' name of the monitored primary."""
 
@@ -71,7 +73,7 @@ def files(
     if len(places) == 1:
         return {"redis.conf": _text(server.items())}
     first, *_ = places
-    host, port = _host_and_port(places[name].server)
+    host, port = split_address(places[name].server)
     server |= {
         "masterauth": password,
         "replica-announce-ip": host,
@@ -79,7 +81,7 @@ def files(
         "repl-diskless-sync-delay": 0,  # do not wait for further replicas
     }
     if name != first:
-        server["replicaof"] = " ".join(_host_and_port(places[first].server))
+        server["replicaof"] = " ".join(map(str, split_address(places[first].server)))
     return {
         "redis.conf": _text(server.items()),
         "sentinel.conf": _text(_sentinel(name, places, password, failover_s)),
@@ -90,7 +92,7 @@ def _sentinel(
     name: str, places: Mapping[str, Place], password: str, failover_s: float
 ) -> Sequence[tuple[str, object]]:
     first, *others = places
-    host, port = _host_and_port(places[name].sentinel)
+    host, port = split_address(places[name].sentinel)
     majority = len(places) // 2 + 1
     down_after_ms = round(1000 * failover_s)
 
@@ -102,17 +104,17 @@ def _sentinel(
         ("sentinel", f"myid {_sentinel_id(name)}"),
         ("sentinel", f"announce-ip {host}"),
         ("sentinel", f"announce-port {port}"),
-        primary_setting("monitor", *_host_and_port(places[first].server), majority),
+        primary_setting("monitor", *split_address(places[first].server), majority),
         primary_setting("auth-pass", password),
         primary_setting("down-after-milliseconds", down_after_ms),
         primary_setting("failover-timeout", 4 * down_after_ms),
         *(
-            primary_setting("known-replica", *_host_and_port(places[other].server))
+            primary_setting("known-replica", *split_address(places[other].server))
             for other in others
         ),
         *(
             primary_setting(
-                "known-sentinel", *_host_and_port(place.sentinel), _sentinel_id(other)
+                "known-sentinel", *split_address(place.sentinel), _sentinel_id(other)
             )
             for other, place in places.items()
             if other != name
@@ -121,18 +123,13 @@ def _sentinel(
 
 
 def _listener_settings(address: str, password: str) -> dict[str, object]:
-    host, port = _host_and_port(address)
+    host, port = split_address(address)
     return {"bind": host, "port": port, "requirepass": password, "dir": "."}
 
 
 def _sentinel_id(name: str) -> str:
     """The id of the node's sentinel: 40 hexadecimal digits."""
     return hashlib.sha1(name.encode(), usedforsecurity=False).hexdigest()
-
-
-def _host_and_port(address: str) -> tuple[str, str]:
-    host, _, port = address.rpartition(":")
-    return host, port
 
 
 def _text(lines: Any) -> bytes:

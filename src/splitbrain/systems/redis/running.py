@@ -15,7 +15,7 @@ from splitbrain.contracts.workload import Kv, Transactions
 from splitbrain.env.tasks import end_tasks
 from splitbrain.errors import Definite, HostError, RequestError, Undetermined
 from splitbrain.systems.endpoints import Endpoint, endpoints_of, secret_of, tls_of
-from splitbrain.systems.existing_system import ExistingSystem
+from splitbrain.systems.existing_system import ExistingSystem, reads_own_node
 from splitbrain.systems.program import ProgramSystem, Running
 from splitbrain.systems.redis.connection import (
     Guide,
@@ -57,7 +57,7 @@ class Started(Running):
         super().__init__(system, spec, testbed)
         self._password = password
         self._timeout_s = system.op_timeout_s(spec)
-        self._reads_replicas = spec.options.get("read-from") == "eventual"
+        self._reads_replicas = reads_own_node(spec)
         self._is_single = len(testbed.nodes) == 1
         self._nodes = {node.address: name for name, node in testbed.nodes.items()}
         self._guides = (
@@ -214,9 +214,7 @@ class Servers(ExistingSystem):
             HostError: one does not answer, refuses the login, or is another database.
         """
         first, *_ = self.endpoints.values()
-        for endpoint in {
-            endpoint.url: endpoint for endpoint in self.endpoints.values()
-        }.values():
+        for endpoint in self._servers():
             line, first_line = self._line(endpoint), self._line(first)
             keys = [f"{self.prefix}ready-{number}" for number in (1, 2)]
             try:
@@ -238,7 +236,7 @@ class Servers(ExistingSystem):
 
     async def server_versions(self) -> Sequence[str]:
         versions = []
-        for endpoint in {each.url: each for each in self.endpoints.values()}.values():
+        for endpoint in self._servers():
             line = self._line(endpoint)
             try:
                 [reply] = await line.ask_all([("INFO", "server")])

@@ -4,57 +4,56 @@ from __future__ import annotations
 
 import secrets
 from collections.abc import Mapping
-from typing import Final
+from typing import Final, Literal
 
 from splitbrain.contracts.fault import DISK_FAULTS, Fault, Limit
-from splitbrain.contracts.option import MOST, Option, values_of, words_of
+from splitbrain.contracts.option import MOST, option, words_of
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import RunningSystem
 from splitbrain.contracts.testbed import Links, Node, Program, Testbed
 from splitbrain.env import Pacer
 from splitbrain.env.random import Random
 from splitbrain.errors import RequestError
-from splitbrain.systems import failover
+from splitbrain.systems.endpoints import has_endpoints
 from splitbrain.systems.existing_system import (
     DatabaseSystem,
+    FailoverOptions,
     may_have_failed,
+    reads_own_node,
     refuse_faults,
-    refuse_value,
+    reject_read_from,
 )
 from splitbrain.systems.program import need_driver, refuse_existing_containers
 from splitbrain.systems.redis import node as nodes
 
-_READ_FROM: Final = ("leader", "eventual")
-_SETTINGS: Final = ("appendfsync", "min-replicas-to-write", "min-replicas-max-lag")
-"""Options that are settings of the server, by the same names."""
 _NOT_CAUSED_BY_LOSS: Final = frozenset({
     "duplicate", "failed-write-visible", "garbage-read", "node-crash", "phantom-element", "undecodable",
     "write-applied-twice",
 })  # fmt: skip
 """Kinds of anomalies that a lost write does not explain."""
-OPTIONS = {
-    "appendfsync": Option(
-        words=(
-            "redis: with always, writes are on disk before they are acknowledged; with the "
-            "others, a kill may lose some"
-        ),
-        default="everysec",
-        one_of=("always", "everysec", "no"),
-    ),
-    "min-replicas-to-write": Option(
-        words="redis, several nodes: the primary refuses writes if it has fewer replicas",
-        default=0,
-        between=(0, MOST),
-        whole=True,
-    ),
-    "min-replicas-max-lag": Option(
-        words="redis, several nodes: seconds after which a silent replica no longer counts",
-        default=10,
+
+
+class RedisOptions(FailoverOptions, owner="redis"):
+    appendfsync: Literal["always", "everysec", "no"] = option(
+        "everysec",
+        "When Redis syncs its append-only file.  Only with always is a write on disk before it is "
+        "acknowledged.  With the other values a kill may lose writes.",
+    )
+    min_replicas_to_write: int = option(
+        0, "The primary rejects writes if it has fewer than this many replicas."
+    )
+    min_replicas_max_lag: int = option(
+        10,
+        "Seconds after which a silent replica no longer counts for min-replicas-to-write.",
         between=(1, MOST),
-        whole=True,
-    ),
-    **failover.OPTIONS,
-}
+    )
+
+    def server_settings(self) -> dict[str, str]:
+        return {
+            "appendfsync": self.appendfsync,
+            "min-replicas-to-write": str(self.min_replicas_to_write),
+            "min-replicas-max-lag": str(self.min_replicas_max_lag),
+        }
 
 
 class Redis(DatabaseSystem):
@@ -74,9 +73,9 @@ class Redis(DatabaseSystem):
 
     def election_timeout_s(self, spec: TestSpec) -> float:
         """About how long it takes until clients are served again after a failure."""
-        if len(spec.nodes) == 1 or "endpoints" in spec.options:
+        if len(spec.nodes) == 1 or has_endpoints(spec):
             return self.election_s
-        return self.election_s + float(values_of(OPTIONS, spec.options)["failover-after-s"])
+        return self.election_s + RedisOptions.of(spec).failover_after_s
 
     def withstands(self, spec: TestSpec) -> Mapping[Fault, Limit]:
         """Faults that lose no acknowledged write.
@@ -90,7 +89,7 @@ class Redis(DatabaseSystem):
                 faults |= crashes | {Fault.PAUSE, Fault.CPU}
         else:
             faults |= {Fault.PAUSE, Fault.CPU}
-            if spec.options.get("appendfsync") == "always":
+            if RedisOptions.of(spec).appendfsync == "always":
                 faults |= crashes | {Fault.POWER, *DISK_FAULTS}
         return dict.fromkeys(faults, Limit())
 
@@ -103,7 +102,7 @@ class Redis(DatabaseSystem):
         if _reads_from_replicas(spec) and kind.startswith("stale"):
             return "read-from=eventual reads from replicas, which lag behind the primary"
         if settings is None:  # an old run, whose servers were not asked for them
-            settings = {} if "endpoints" in spec.options else _initial_settings(spec)
+            settings = {} if has_endpoints(spec) else _initial_settings(spec)
         return explanation(settings, killed=may_have_failed(spec, "kill", "oom", "power"))
 
     def level(self, spec: TestSpec) -> str:
@@ -122,13 +121,13 @@ class Redis(DatabaseSystem):
         need_driver("redis", "redis")
         from splitbrain.systems.redis.running import servers_of
 
-        refuse_value(spec, "read-from", "Redis", _READ_FROM)
+        reject_read_from(spec, "Redis")
         if servers_of(spec):
             refuse_faults(spec)
             return
         refuse_existing_containers(spec, self.name)
         super().validate(spec)
-        min_replicas = int(values_of(OPTIONS, spec.options)["min-replicas-to-write"])
+        min_replicas = RedisOptions.of(spec).min_replicas_to_write
         if min_replicas >= len(spec.nodes):
             raise RequestError(
                 f"option min-replicas-to-write={min_replicas}: of {len(spec.nodes)} nodes "
@@ -138,7 +137,7 @@ class Redis(DatabaseSystem):
 
     def program(self, spec: TestSpec, node: Node, links: Links) -> Program:
         """What the node runs."""
-        options = values_of(OPTIONS, spec.options)
+        options = RedisOptions.of(spec)
         own_addresses = nodes.Place(server=node.address, sentinel=node.ports["sentinel"])
         sentinels = links.at("sentinel") if len(spec.nodes) > 1 else {}
         addresses = {
@@ -153,9 +152,9 @@ class Redis(DatabaseSystem):
             files=nodes.files(
                 node.name,
                 addresses,
-                {name: options[name] for name in _SETTINGS},
+                options.server_settings(),
                 password=self._password,
-                failover_s=float(options["failover-after-s"]),
+                failover_s=options.failover_after_s,
             ),
         )
 
@@ -164,7 +163,7 @@ class Redis(DatabaseSystem):
     ) -> RunningSystem:
         from splitbrain.systems.redis.running import Servers, Started
 
-        if "endpoints" in spec.options:
+        if has_endpoints(spec):
             return Servers(spec, self.op_timeout_s(spec))
         await self.launch(spec, testbed)
         return Started(self, spec, testbed, self._password)
@@ -179,12 +178,11 @@ class Valkey(Redis):
 
 
 def _reads_from_replicas(spec: TestSpec) -> bool:
-    return len(spec.nodes) > 1 and spec.options.get("read-from") == "eventual"
+    return len(spec.nodes) > 1 and reads_own_node(spec)
 
 
 def _initial_settings(spec: TestSpec) -> Mapping[str, str]:
-    options = values_of(OPTIONS, spec.options)
-    settings = {name: str(options[name]) for name in _SETTINGS}
+    settings = RedisOptions.of(spec).server_settings()
     return {**settings, "appendonly": "yes", "replicas": str(len(spec.nodes) - 1)}
 
 

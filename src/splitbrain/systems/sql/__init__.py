@@ -1,12 +1,8 @@
-"""What all SQL databases have in common; each has a package of its own, too.
+"""What all SQL databases have in common.
 
-table.py         keys and values in a table: the statements, and the dialects
-connection.py    the interface to a database's driver
-session.py       the vocabulary ``kv``: each operation is one statement
-transactions.py  the vocabulary ``txn``
-running.py       servers under test, and the test's own table in them
-replicated.py    the same for a primary and its replicas
-fault_model.py   the faults that they withstand
-causes.py        which isolation level or setting explains an anomaly
-own.py           the base class of a database of the user's own
+table.py       the statements on the test's table, and the dialects
+sessions.py    the interface to a driver, and the vocabularies ``kv`` and ``txn``
+running.py     servers under test: single, replicated or existing
+guarantees.py  their fault model, and the anomalies that their settings allow
+own.py         the base class for a user's database
 """

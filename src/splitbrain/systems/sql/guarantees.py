@@ -7,6 +7,7 @@ from typing import Final
 
 from splitbrain.checkers.isolation.levels import FORBIDS, ruled_out
 from splitbrain.contracts.fault import Fault, Limit
+from splitbrain.contracts.shared_options import ConsistencyOptions
 from splitbrain.contracts.spec import TestSpec
 
 SINGLE_KEYS: Final = ("stale-read", "stale-element", "lost-write", "lost-element")
@@ -22,7 +23,7 @@ FAULT_MODEL: Mapping[Fault, Limit] = dict.fromkeys(
 
 def isolation_of(spec: TestSpec) -> str:
     """The level of the test's transactions: the strictest, unless an option names another."""
-    return str(spec.options.get("isolation", "serializable"))
+    return ConsistencyOptions.of(spec, isolation="serializable").isolation
 
 
 def is_late(kind: str) -> bool:

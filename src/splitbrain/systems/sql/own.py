@@ -28,6 +28,7 @@ from typing import Any, Final
 
 import msgspec
 
+from splitbrain.contracts.shared_options import ConsistencyOptions
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import RunningSystem
 from splitbrain.contracts.testbed import Testbed
@@ -36,6 +37,7 @@ from splitbrain.env.random import Random
 from splitbrain.errors import Definite, RequestError, Undetermined, mistake_in
 from splitbrain.systems import program
 from splitbrain.systems.endpoint_system import addresses_of
+from splitbrain.systems.endpoints import has_endpoints
 from splitbrain.systems.existing_system import refuse_faults
 from splitbrain.systems.program import ProgramSystem, session_of
 from splitbrain.systems.sql.running import ExistingServers, Started
@@ -97,7 +99,7 @@ class SqlSystem(ProgramSystem):
         return self.levels[self._isolation(spec)]
 
     def _isolation(self, spec: TestSpec) -> str:
-        return str(spec.options.get("isolation", self.isolation[0]))
+        return ConsistencyOptions.of(spec, isolation=self.isolation[0]).isolation
 
     def validate(self, spec: TestSpec) -> None:
         """Refuse an impossible test before anything is started.
@@ -112,7 +114,7 @@ class SqlSystem(ProgramSystem):
                 f"system {self.name!r} needs a method connect(self, address, timeout_s) and a class "
                 "attribute dialect; see docs/databases.md"
             )
-        if "endpoints" in spec.options or own_class.program is ProgramSystem.program:
+        if has_endpoints(spec) or own_class.program is ProgramSystem.program:
             addresses_of(spec)
             refuse_faults(spec)
         else:
@@ -122,13 +124,13 @@ class SqlSystem(ProgramSystem):
     async def start(
         self, spec: TestSpec, testbed: Testbed, random: Random, pacer: Pacer
     ) -> RunningSystem:
-        isolation = self._isolation(spec)
-        spec = msgspec.structs.replace(spec, options={**spec.options, "isolation": isolation})
+        isolation = ConsistencyOptions.named(isolation=self._isolation(spec))
+        spec = msgspec.structs.replace(spec, options={**spec.options, **isolation})
 
         def open_connection(address: str) -> Awaitable[_Connection]:
             return _Connection.open(self, address, self.op_timeout_s(spec))
 
-        if "endpoints" in spec.options:
+        if has_endpoints(spec):
             addresses = dict(zip(spec.nodes, cycle(addresses_of(spec)), strict=False))
             running = ExistingServers(
                 self,

@@ -14,6 +14,7 @@ from splitbrain.contracts.testbed import Testbed
 from splitbrain.contracts.workload import Body, Kv, Transactions, TxnOptions
 from splitbrain.errors import Definite, HostError, Undetermined
 from splitbrain.systems import program
+from splitbrain.systems.existing_system import reads_own_node
 from splitbrain.systems.program import ProgramSystem
 from splitbrain.systems.sql.guarantees import isolation_of
 from splitbrain.systems.sql.sessions import Connection, KvSession, TxnSession
@@ -242,14 +243,10 @@ class Replicated(Started):
     ``connect`` opens a connection to the primary for the clients of every node.
     """
 
-    @property
-    def _reads_replicas(self) -> bool:
-        return self._spec.options.get("read-from") == "eventual"
-
     async def kv(self, node: str) -> Kv:
         """A session with the primary, or for reads with the node's own server."""
         primary = KvSession(await self._connect(node), self._table)
-        if not self._reads_replicas:
+        if not reads_own_node(self._spec):
             return primary
         try:
             replica = await self._connect_to_node(node)
@@ -261,7 +258,7 @@ class Replicated(Started):
     async def txn(self, node: str) -> Transactions:
         """The same for transactions: only read-only ones go to the node's own server."""
         primary = TxnSession(partial(self._connect, node), self._table, self._isolation)
-        if not self._reads_replicas:
+        if not reads_own_node(self._spec):
             return await primary.open()
         # Some replicas refuse the serializable level, which read-only servers do not need.
         isolation = self._isolation.replace("serializable", "repeatable-read")
