@@ -25,10 +25,7 @@ from splitbrain.substrates.tools.programs import find_program
 aiormq = pytest.importorskip("aiormq", reason="pip install 'splitbrain[rabbitmq]'")
 
 from splitbrain.systems.endpoints import endpoints_of  # noqa: E402
-from splitbrain.systems.rabbitmq.running import (
-    PASSWORD,  # noqa: E402
-    ExistingBrokers,  # noqa: E402
-)
+from splitbrain.systems.rabbitmq.running import PASSWORD, ExistingBrokers  # noqa: E402
 from splitbrain.systems.rabbitmq.session import (  # noqa: E402
     Broker,
     Ledger,
