@@ -1,8 +1,10 @@
-"""Sessions with a cluster of etcd, whether the test started it or not."""
+"""The cluster under test, whether the test has started it or it is given by ``--endpoints``."""
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Mapping, Sequence
+from functools import partial
 from typing import Any, Final
 
 import grpc
@@ -10,6 +12,7 @@ import grpc
 import splitbrain.systems.etcd.etcd_pb2 as pb
 from splitbrain.contracts.option import values_of
 from splitbrain.contracts.spec import TestSpec
+from splitbrain.contracts.testbed import Inhabited, Testbed
 from splitbrain.contracts.workload import Transactions
 from splitbrain.env.grpc_channels import Tls
 from splitbrain.errors import Definite, HostError, RequestError, Undetermined
@@ -21,7 +24,7 @@ from splitbrain.systems.etcd.options import OPTIONS, serializable_reads
 from splitbrain.systems.etcd.session import KvSession, end_of
 from splitbrain.systems.etcd.transactions import TxnSession
 from splitbrain.systems.existing_system import ExistingSystem
-from splitbrain.systems.program import Prefixed
+from splitbrain.systems.program import Prefixed, ProgramSystem, Running
 
 _MIN_VERSION: Final = (3, 3)
 """The first version that compares ranges, without which a transaction would miss new keys."""
@@ -30,6 +33,9 @@ _MIN_VERSION: Final = (3, 3)
 _PORT: Final = 2379
 _USER: Final = "ETCDCTL_USER"
 """Of ``etcdctl``: a name, or NAME:PASSWORD."""
+
+
+_STATUS_TIMEOUT_S: Final = 0.5
 
 
 class Sessions:
@@ -95,8 +101,51 @@ async def status_of(member: Member, place: str) -> pb.StatusResponse:
     return status
 
 
+class Started(Sessions, Running):
+    """Members that the test has started."""
+
+    def __init__(self, system: ProgramSystem, spec: TestSpec, testbed: Testbed) -> None:
+        super().__init__(system, spec, testbed)
+        self.test = spec
+        self.prefix = testbed.key_prefix if isinstance(testbed, Inhabited) else ""
+        self.op_timeout_s = system.op_timeout_s(spec)
+        self._members = {
+            name: self._member_at(name, _STATUS_TIMEOUT_S) for name in testbed.nodes
+        }
+
+    def member(self, node: str) -> Member:
+        return self._member_at(node, self.op_timeout_s)
+
+    def _member_at(self, node: str, timeout_s: float) -> Member:
+        return Member(self._testbed.client_address(node), Access(timeout_s=timeout_s))
+
+    async def ready(self) -> None:
+        """Wait until every member serves a linearizable read, which needs a leader."""
+        for node, member in self._members.items():
+            await self.wait_until(partial(status_of, member, node))
+            await self.wait_until(partial(member.ask, pb.RangeRequest(key=b"ready")))
+
+    async def primaries(self) -> Sequence[str]:
+        terms = await asyncio.gather(*(self._leader_term(name) for name in self._members))
+        terms_of_nodes = sorted(zip(terms, self._members, strict=True), reverse=True)
+        return [name for term, name in terms_of_nodes if term]
+
+    async def _leader_term(self, node: str) -> int:
+        """The term in which the node's member leads; 0 if it does not lead or does not answer."""
+        try:
+            status = await status_of(self._members[node], node)
+        except (Definite, Undetermined):
+            return 0
+        return status.raft_term if status.leader == status.header.member_id else 0
+
+    async def stop(self) -> None:
+        for member in self._members.values():
+            await member.close()
+        await super().stop()
+
+
 class Cluster(Sessions, ExistingSystem):
-    """See ``contracts.system.RunningSystem``."""
+    """An existing cluster."""
 
     def __init__(self, spec: TestSpec, op_timeout_s: float) -> None:
         super().__init__(spec, members_of(spec), self._connect, self._clear)

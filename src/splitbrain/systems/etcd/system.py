@@ -119,8 +119,7 @@ class Etcd(DatabaseSystem):
     async def start(
         self, spec: TestSpec, testbed: Testbed, random: Random, pacer: Pacer
     ) -> RunningSystem:
-        from splitbrain.systems.etcd.running import Started
-        from splitbrain.systems.etcd.sessions import Cluster
+        from splitbrain.systems.etcd.sessions import Cluster, Started
 
         if "endpoints" in spec.options:
             return Cluster(spec, self.op_timeout_s(spec))
