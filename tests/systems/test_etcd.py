@@ -14,10 +14,10 @@ from splitbrain.contracts.workload import TxnOptions
 from splitbrain.errors import Definite, HostError, Undetermined
 from splitbrain.systems.etcd import Etcd
 from splitbrain.systems.etcd import etcd_pb2 as pb
+from splitbrain.systems.etcd.cluster import Sessions, status_of
 from splitbrain.systems.etcd.locks import LockSession
 from splitbrain.systems.etcd.member import Access, Member
 from splitbrain.systems.etcd.session import KvSession
-from splitbrain.systems.etcd.sessions import Sessions, status_of
 from splitbrain.systems.etcd.transactions import TxnSession
 from tests.systems.etcd import ETCD, MISSING, etcd
 

@@ -80,7 +80,7 @@ class Etcd(DatabaseSystem):
             NotInstalled: etcd is missing.
             Unsupported: a fault that is impossible here.
         """
-        from splitbrain.systems.etcd.sessions import access_of, members_of
+        from splitbrain.systems.etcd.cluster import access_of, members_of
 
         refuse_value(spec, "read-from", "etcd", _READ_FROM)
         members = members_of(spec)
@@ -119,7 +119,7 @@ class Etcd(DatabaseSystem):
     async def start(
         self, spec: TestSpec, testbed: Testbed, random: Random, pacer: Pacer
     ) -> RunningSystem:
-        from splitbrain.systems.etcd.sessions import Cluster, Started
+        from splitbrain.systems.etcd.cluster import Cluster, Started
 
         if "endpoints" in spec.options:
             return Cluster(spec, self.op_timeout_s(spec))
