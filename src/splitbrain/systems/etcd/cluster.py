@@ -21,8 +21,7 @@ from splitbrain.systems.etcd.bugs import numbers_of
 from splitbrain.systems.etcd.locks import LockSession
 from splitbrain.systems.etcd.member import Access, Member
 from splitbrain.systems.etcd.options import OPTIONS, serializable_reads
-from splitbrain.systems.etcd.session import KvSession, end_of
-from splitbrain.systems.etcd.transactions import TxnSession
+from splitbrain.systems.etcd.transactions import KvSession, TxnSession, end_of
 from splitbrain.systems.existing_system import ExistingSystem
 from splitbrain.systems.program import Prefixed, ProgramSystem, Running
 

@@ -1,11 +1,4 @@
-"""The vocabulary ``txn`` by etcd's transactions: one request with comparisons and conditional changes.
-
-A transaction reads all keys at one revision, that of its first read, and buffers its writes.  Its
-commit applies them if no key that it read has changed, so that it takes effect at that moment.  A
-transaction without writes needs no commit: all its reads are at the revision that was the latest.
-
-A transaction whose commit was not sent has certainly failed, whatever the error.
-"""
+"""The vocabularies ``kv``, ``txn`` and ``lock`` for etcd."""
 
 from __future__ import annotations
 
@@ -17,14 +10,82 @@ from splitbrain.checkers.transactions.evidence import Footprint
 from splitbrain.contracts.workload import Body, TxnOptions
 from splitbrain.errors import Definite, Undetermined
 from splitbrain.systems.etcd.member import Member
-from splitbrain.systems.etcd.session import change_of, end_of
-from splitbrain.systems.sessions import OptimisticTxn, WithoutTimestamps, decoded, pairs_of
+from splitbrain.systems.sessions import (
+    OptimisticTxn,
+    WithoutTimestamps,
+    decoded,
+    encoded,
+    pairs_of,
+)
 
 T = TypeVar("T")
 
 
+class KvSession:
+    """See ``contracts.workload.Kv``.  Each operation is one request, which is never repeated.
+
+    Args:
+        member: of this session alone.
+        serializable: the member answers reads from its own state, without asking the leader.
+    """
+
+    def __init__(self, member: Member, *, serializable: bool) -> None:
+        self._member = member
+        self._serializable = serializable
+
+    async def get(self, key: str) -> Any:
+        request = pb.RangeRequest(key=key.encode(), serializable=self._serializable)
+        return _value_in(await self._member.ask(request, leaderless=self._serializable), key)
+
+    async def put(self, key: str, value: Any) -> None:
+        await self._member.ask(pb.PutRequest(key=key.encode(), value=encoded(value)))
+
+    async def delete(self, key: str) -> None:
+        await self._member.ask(pb.DeleteRangeRequest(key=key.encode()))
+
+    async def cas(self, key: str, old: Any, new: Any) -> None:
+        """One transaction, which reads the current value if the comparison fails."""
+        name = key.encode()
+        if old is None:
+            comparison = pb.Compare(target=pb.Compare.MOD, key=name, mod_revision=0)
+        else:
+            comparison = pb.Compare(target=pb.Compare.VALUE, key=name, value=encoded(old))
+        read = pb.RequestOp(request_range=pb.RangeRequest(key=name))
+        response = await self._member.ask(
+            pb.TxnRequest(compare=[comparison], success=[change_of(name, new)], failure=[read])
+        )
+        if not response.succeeded:
+            current = _value_in(response.responses[0].response_range, key)
+            raise Definite("cas-mismatch", f"saw {current}", observed=current)
+
+    async def close(self) -> None:
+        await self._member.close()
+
+
+def change_of(name: bytes, value: Any) -> pb.RequestOp:
+    """The part of a transaction that sets a key, or removes it if the value is None."""
+    if value is None:
+        return pb.RequestOp(request_delete_range=pb.DeleteRangeRequest(key=name))
+    return pb.RequestOp(request_put=pb.PutRequest(key=name, value=encoded(value)))
+
+
+def end_of(prefix: str) -> bytes:
+    """The end of the range of keys that begin with ``prefix``: no text contains the byte 0xff."""
+    return prefix.encode() + b"\xff"
+
+
+def _value_in(response: pb.RangeResponse, key: str) -> Any:
+    return decoded(response.kvs[0].value if response.kvs else None, key)
+
+
 class TxnSession(WithoutTimestamps):
     """See ``contracts.workload.Transactions``.
+
+    A transaction reads all keys at one revision, that of its first read, and buffers its writes.  Its
+    commit applies them if no key that it read has changed, so that it takes effect at that moment.  A
+    transaction without writes needs no commit: all its reads are at the revision that was the latest.
+
+    A transaction whose commit was not sent has certainly failed, whatever the error.
 
     Args:
         member: of this session alone.
