@@ -16,7 +16,7 @@ from splitbrain.systems.etcd import Etcd
 from splitbrain.systems.etcd import etcd_pb2 as pb
 from splitbrain.systems.etcd.cluster import Sessions, status_of
 from splitbrain.systems.etcd.member import Access, Member
-from splitbrain.systems.etcd.transactions import KvSession, LockSession, TxnSession
+from splitbrain.systems.etcd.session import KvSession, LockSession, TxnSession
 from tests.systems.etcd import ETCD, MISSING, etcd
 
 pytestmark = [pytest.mark.processes, pytest.mark.skipif(ETCD is None, reason=MISSING)]

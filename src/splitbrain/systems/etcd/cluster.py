@@ -20,7 +20,7 @@ from splitbrain.systems.endpoints import Endpoint, endpoints_of, secret_of
 from splitbrain.systems.etcd.bugs import numbers_of
 from splitbrain.systems.etcd.member import Access, Member
 from splitbrain.systems.etcd.options import OPTIONS, serializable_reads
-from splitbrain.systems.etcd.transactions import KvSession, LockSession, TxnSession, end_of
+from splitbrain.systems.etcd.session import KvSession, LockSession, TxnSession, end_of
 from splitbrain.systems.existing_system import ExistingSystem
 from splitbrain.systems.program import Prefixed, ProgramSystem, Running
 
