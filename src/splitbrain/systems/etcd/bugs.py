@@ -1,14 +1,31 @@
-"""Known bugs of etcd that explain an anomaly, by version."""
+"""The options of etcd, and the known bugs of its versions."""
 
 from __future__ import annotations
 
 from typing import Final
 
+from splitbrain.contracts.option import Option
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.systems.existing_system import may_have_failed
 
 _STALE_READS_FIXED: Final = {4: "3.4.42", 5: "3.5.28", 6: "3.6.9"}
 """By minor version the release in which a pause no longer leads to stale reads."""
+
+
+OPTIONS = {
+    "lease-s": Option(
+        words="etcd, locks=service: time to live of a lock's lease, in seconds",
+        default=5,
+        between=(2, 3600),  # etcd grants no shorter lease
+        whole=True,
+    ),
+    "unsafe-no-fsync": Option(
+        words="etcd, started by the test: true syncs nothing, so that a loss of power takes "
+        "acknowledged writes",
+        default="false",
+        one_of=("true", "false"),
+    ),
+}
 
 
 def numbers_of(version: str) -> tuple[int, ...]:
@@ -39,3 +56,8 @@ def bug_behind(spec: TestSpec, version: str) -> str:
             f"fixed in {fixed_in}"
         )
     return ""
+
+
+def serializable_reads(spec: TestSpec) -> bool:
+    """Whether clients ask for serializable reads, which a member answers from its own state."""
+    return spec.options.get("read-from") == "eventual"

@@ -12,8 +12,7 @@ from splitbrain.contracts.system import RunningSystem
 from splitbrain.contracts.testbed import Links, Node, Program, Testbed
 from splitbrain.env import Pacer
 from splitbrain.env.random import Random
-from splitbrain.systems.etcd.bugs import bug_behind
-from splitbrain.systems.etcd.options import OPTIONS, serializable_reads
+from splitbrain.systems.etcd.bugs import OPTIONS, bug_behind, serializable_reads
 from splitbrain.systems.existing_system import (
     DatabaseSystem,
     may_have_failed,
