@@ -14,7 +14,7 @@ locks.py         etcd's own locks, and their leases
 etcd.proto       the part of etcd's messages that we use
 """
 
-from splitbrain.systems.etcd.bugs import OPTIONS
+from splitbrain.systems.etcd.settings import OPTIONS
 from splitbrain.systems.etcd.system import Etcd
 
 SYSTEMS = {"etcd": Etcd}

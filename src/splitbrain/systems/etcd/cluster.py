@@ -17,9 +17,9 @@ from splitbrain.contracts.workload import Transactions
 from splitbrain.env.grpc_channels import Tls
 from splitbrain.errors import Definite, HostError, RequestError, Undetermined
 from splitbrain.systems.endpoints import Endpoint, endpoints_of, secret_of
-from splitbrain.systems.etcd.bugs import OPTIONS, numbers_of, serializable_reads
 from splitbrain.systems.etcd.member import Access, Member
 from splitbrain.systems.etcd.session import KvSession, LockSession, TxnSession, end_of
+from splitbrain.systems.etcd.settings import OPTIONS, numbers_of, serializable_reads
 from splitbrain.systems.existing_system import ExistingSystem
 from splitbrain.systems.program import Prefixed, ProgramSystem, Running
 

@@ -12,7 +12,7 @@ from splitbrain.contracts.system import RunningSystem
 from splitbrain.contracts.testbed import Links, Node, Program, Testbed
 from splitbrain.env import Pacer
 from splitbrain.env.random import Random
-from splitbrain.systems.etcd.bugs import OPTIONS, bug_behind, serializable_reads
+from splitbrain.systems.etcd.settings import OPTIONS, bug_behind, serializable_reads
 from splitbrain.systems.existing_system import (
     DatabaseSystem,
     may_have_failed,
