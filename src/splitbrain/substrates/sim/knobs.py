@@ -12,7 +12,7 @@ from typing import Any, Literal
 import msgspec
 
 from splitbrain.contracts.fault import Shape
-from splitbrain.contracts.option import Options, option
+from splitbrain.contracts.option import Options, milliseconds_by_node, option
 from splitbrain.contracts.spec import Scalar, TestSpec
 from splitbrain.contracts.system import Choices
 from splitbrain.env.random import Random
@@ -91,6 +91,11 @@ _HUNT_VALUES: Mapping[str, tuple[Any, ...]] = {
 """The values from which a hunt draws."""
 
 
+def clocks_ahead_ms(spec: TestSpec) -> Mapping[str, float]:
+    """The option ``clocks-ahead`` by node.  Raises RequestError if it is malformed."""
+    return milliseconds_by_node("clocks-ahead", SimOptions.of(spec).clocks_ahead, spec.nodes)
+
+
 def permanent_shape(spec: TestSpec, source: str, target: str) -> Shape | None:
     """What a link between nodes always does to messages; None: nothing.
 
@@ -140,7 +145,7 @@ def drawn_world(nodes: Sequence[str], choices: Choices) -> Mapping[str, Scalar]:
     clock_option = choices.choice(
         "clocks-ahead", (*("" for _ in clock_options), *clock_options)
     )
-    return {**options, "clocks-ahead": clock_option} if clock_option else options
+    return options | SimOptions.named(clocks_ahead=clock_option) if clock_option else options
 
 
 class Knobs(msgspec.Struct, frozen=True, kw_only=True):

@@ -18,6 +18,8 @@ from typing import Any, TypeVar
 import msgspec
 
 from splitbrain.contracts.fault import Fault
+from splitbrain.contracts.option import milliseconds_by_node
+from splitbrain.contracts.shared_options import TestbedOptions
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.testbed import UNCAUGHT, Links, NodeCrash, Program, RunInfo
 from splitbrain.contracts.topology import distance_ms, jitter_ms
@@ -26,7 +28,12 @@ from splitbrain.env.places import watch
 from splitbrain.errors import Definite, HarnessError, Undetermined, error_with_origin
 from splitbrain.substrates.sim.caller import SimCaller
 from splitbrain.substrates.sim.disk import SimDisk
-from splitbrain.substrates.sim.knobs import Knobs, permanent_client_shape, permanent_shape
+from splitbrain.substrates.sim.knobs import (
+    Knobs,
+    clocks_ahead_ms,
+    permanent_client_shape,
+    permanent_shape,
+)
 from splitbrain.substrates.sim.loop import SimLoop
 from splitbrain.substrates.sim.network import SimNet
 from splitbrain.substrates.sim.node import LIMITS_NEED, Logbook, SimClock, SimNode
@@ -116,7 +123,9 @@ class SimTestbed:
         random = run.random.child("substrate")
         grid_ns = _GRID_NS if knobs.order == "shuffled" else 0
         fsync_ns = round(knobs.fsync_ms * 1e6)
-        slow_disks = spec.per_node("slow-disks")
+        slow_disks = milliseconds_by_node(
+            "slow-disks", TestbedOptions.of(spec).slow_disks, spec.nodes
+        )
         self.net = net = SimNet(
             loop,
             random,
@@ -124,7 +133,7 @@ class SimTestbed:
             jitter_ns=round(knobs.jitter_ms * 1e6),
             grid_ns=grid_ns,
         )
-        clocks = spec.per_node("clocks-ahead")
+        clocks = clocks_ahead_ms(spec)
         self.nodes = {
             name: _NodeWithClock(
                 name,

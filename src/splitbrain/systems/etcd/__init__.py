@@ -1,20 +1,15 @@
-"""etcd: a cluster that the test starts, or one that runs already.
+"""etcd: a cluster that the test starts, or an existing one.
 
-system.py        the system: fault model, settings, how to start it
-options.py       its options
-running.py       members that the test has started
-existing_cluster.py  a cluster that runs before and after the test
-sessions.py      opens sessions, on either kind of cluster
-member.py        a connection with one member, which sends each request once
-outcome.py       which errors mean that a request has certainly failed
-bugs.py          which bugs of a version explain an anomaly
-session.py       keys
-transactions.py  several keys at once
-locks.py         etcd's own locks, and their leases
-etcd.proto       the part of etcd's messages that we use
+system.py    the system: its fault model, and how to start it
+settings.py  its options, and the known bugs of its versions
+cluster.py   the cluster under test, which opens the sessions
+member.py    a connection to one member, and its errors
+session.py   keys, transactions and locks
+etcd.proto   the subset of etcd's messages that splitbrain uses
 """
 
-from splitbrain.systems.etcd.settings import OPTIONS
+from splitbrain.systems.etcd.settings import EtcdOptions
 from splitbrain.systems.etcd.system import Etcd
 
 SYSTEMS = {"etcd": Etcd}
+OPTIONS = EtcdOptions.declarations()

@@ -10,7 +10,6 @@ from typing import Any, Final
 import grpc
 
 import splitbrain.systems.etcd.etcd_pb2 as pb
-from splitbrain.contracts.option import values_of
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.testbed import Inhabited, Testbed
 from splitbrain.contracts.workload import Transactions
@@ -19,8 +18,8 @@ from splitbrain.errors import Definite, HostError, RequestError, Undetermined
 from splitbrain.systems.endpoints import Endpoint, endpoints_of, secret_of
 from splitbrain.systems.etcd.member import Access, Member
 from splitbrain.systems.etcd.session import KvSession, LockSession, TxnSession, end_of
-from splitbrain.systems.etcd.settings import OPTIONS, numbers_of, serializable_reads
-from splitbrain.systems.existing_system import ExistingSystem
+from splitbrain.systems.etcd.settings import EtcdOptions, numbers_of
+from splitbrain.systems.existing_system import ExistingSystem, reads_own_node
 from splitbrain.systems.program import Prefixed, ProgramSystem, Running
 
 _MIN_VERSION: Final = (3, 3)
@@ -69,14 +68,14 @@ class Sessions:
         return [status.version for status in statuses]
 
     async def kv(self, node: str) -> Any:
-        session = KvSession(self.member(node), serializable=serializable_reads(self.test))
+        session = KvSession(self.member(node), serializable=reads_own_node(self.test))
         return Prefixed(session, self.prefix)
 
     async def txn(self, node: str) -> Transactions:
         return TxnSession(self.member(node), self.prefix)
 
     async def lock(self, node: str) -> Any:
-        lease_s = int(values_of(OPTIONS, self.test.options)["lease-s"])
+        lease_s = EtcdOptions.of(self.test).lease_s
         session = LockSession(self.member(node), timeout_s=self.op_timeout_s, lease_s=lease_s)
         return Prefixed(session, self.prefix)
 

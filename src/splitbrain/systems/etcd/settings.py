@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from splitbrain.contracts.option import Option
+from splitbrain.contracts.option import Options, option
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.systems.existing_system import may_have_failed
 
@@ -12,20 +12,16 @@ _STALE_READS_FIXED: Final = {4: "3.4.42", 5: "3.5.28", 6: "3.6.9"}
 """By minor version the release in which a pause no longer leads to stale reads."""
 
 
-OPTIONS = {
-    "lease-s": Option(
-        words="etcd, locks=service: time to live of a lock's lease, in seconds",
-        default=5,
+class EtcdOptions(Options, owner="etcd"):
+    lease_s: int = option(
+        5,
+        "With locks=service, the time to live of a lock's lease, in seconds.",
         between=(2, 3600),  # etcd grants no shorter lease
-        whole=True,
-    ),
-    "unsafe-no-fsync": Option(
-        words="etcd, started by the test: true syncs nothing, so that a loss of power takes "
-        "acknowledged writes",
-        default="false",
-        one_of=("true", "false"),
-    ),
-}
+    )
+    unsafe_no_fsync: bool = option(
+        False,
+        "Start the members without syncs, so that a power loss may lose acknowledged writes.",
+    )
 
 
 def numbers_of(version: str) -> tuple[int, ...]:
@@ -56,8 +52,3 @@ def bug_behind(spec: TestSpec, version: str) -> str:
             f"fixed in {fixed_in}"
         )
     return ""
-
-
-def serializable_reads(spec: TestSpec) -> bool:
-    """Whether clients ask for serializable reads, which a member answers from its own state."""
-    return spec.options.get("read-from") == "eventual"

@@ -6,24 +6,25 @@ from collections.abc import Mapping
 from typing import Final
 
 from splitbrain.contracts.fault import DISK_FAULTS, Fault, Limit
-from splitbrain.contracts.option import values_of
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import RunningSystem
 from splitbrain.contracts.testbed import Links, Node, Program, Testbed
 from splitbrain.env import Pacer
 from splitbrain.env.random import Random
-from splitbrain.systems.etcd.settings import OPTIONS, bug_behind, serializable_reads
+from splitbrain.systems.endpoints import has_endpoints
+from splitbrain.systems.etcd.settings import EtcdOptions, bug_behind
 from splitbrain.systems.existing_system import (
     DatabaseSystem,
     may_have_failed,
+    reads_own_node,
     refuse_faults,
-    refuse_value,
+    reject_read_from,
 )
 from splitbrain.systems.sessions import encoded
+from splitbrain.workloads.lock import LockOptions
 
 _PEER: Final = "peer"
 _SETTINGS: Final = "etcd.yaml"
-_READ_FROM: Final = ("leader", "eventual")
 _STALE_READ_KINDS: Final = frozenset({"stale-read", "lost-write", "not-linearizable"})
 _MAX_TXN_OPS: Final = 4096
 """Each key that a transaction has read is a comparison; etcd's own limit is 128."""
@@ -47,23 +48,23 @@ class Etcd(DatabaseSystem):
 
     def level(self, spec: TestSpec) -> str:
         """What transactions promise: serializable reads may return an old state."""
-        return "serializable" if serializable_reads(spec) else "strong-serializable"
+        return "serializable" if reads_own_node(spec) else "strong-serializable"
 
     def explain(
         self, spec: TestSpec, kind: str, settings: Mapping[str, str] | None = None
     ) -> str:
         """Why the anomaly may occur: the kind of reads, or a bug of etcd's version."""
-        if kind == "two-holders" and spec.options.get("locks") != "transactions":
-            lease_s = values_of(OPTIONS, spec.options)["lease-s"]
+        if kind == "two-holders" and LockOptions.of(spec).locks != "transactions":
+            lease_s = EtcdOptions.of(spec).lease_s
             return (
                 f"an etcd lock ends when its lease expires, here {lease_s} s after the last "
                 "keep-alive, and a client that is partitioned or paused does not notice"
             )
-        if _syncs_nothing(spec) and may_have_failed(spec, "power"):
+        if EtcdOptions.of(spec).unsafe_no_fsync and may_have_failed(spec, "power"):
             return "with unsafe-no-fsync etcd acknowledges writes that are not yet on the disk"
         if kind not in _STALE_READ_KINDS and not kind.endswith(("-realtime", "-process")):
             return ""
-        if serializable_reads(spec):
+        if reads_own_node(spec):
             return (
                 "read-from=eventual uses etcd's serializable reads, which a member answers "
                 "from its own state without asking the leader"
@@ -81,7 +82,7 @@ class Etcd(DatabaseSystem):
         """
         from splitbrain.systems.etcd.cluster import access_of, members_of
 
-        refuse_value(spec, "read-from", "etcd", _READ_FROM)
+        reject_read_from(spec, "etcd")
         members = members_of(spec)
         for member in members:
             access_of(member, self.op_timeout_s(spec))
@@ -106,7 +107,7 @@ class Etcd(DatabaseSystem):
             "initial-cluster": ",".join(f"{name}={url}" for name, url in peers.items()),
             "max-txn-ops": _MAX_TXN_OPS,
         }
-        if _syncs_nothing(spec):
+        if EtcdOptions.of(spec).unsafe_no_fsync:
             settings["unsafe-no-fsync"] = True
         # With a file etcd ignores environment variables, which may be for the user's own cluster.
         return Program(
@@ -120,11 +121,7 @@ class Etcd(DatabaseSystem):
     ) -> RunningSystem:
         from splitbrain.systems.etcd.cluster import Cluster, Started
 
-        if "endpoints" in spec.options:
+        if has_endpoints(spec):
             return Cluster(spec, self.op_timeout_s(spec))
         await self.launch(spec, testbed)
         return Started(self, spec, testbed)
-
-
-def _syncs_nothing(spec: TestSpec) -> bool:
-    return str(spec.options.get("unsafe-no-fsync")).lower() == "true"
