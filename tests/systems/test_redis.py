@@ -23,7 +23,7 @@ from splitbrain.systems.redis import Redis, node
 pytest.importorskip("redis", reason="pip install 'splitbrain[redis]'")
 
 from splitbrain.systems.redis.connection import Line, connected, settings_of
-from splitbrain.systems.redis.sessions import KvSession, TxnSession
+from splitbrain.systems.redis.session import KvSession, TxnSession
 
 pytestmark = pytest.mark.processes
 

@@ -26,7 +26,7 @@ from splitbrain.systems.redis.connection import (
     settings_of,
 )
 from splitbrain.systems.redis.node import PRIMARY
-from splitbrain.systems.redis.sessions import KvSession, TxnSession
+from splitbrain.systems.redis.session import KvSession, TxnSession
 
 _QUERY_TIMEOUT_S: Final = 0.5
 
