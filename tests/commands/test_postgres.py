@@ -25,7 +25,7 @@ from splitbrain.runner.catalog import builtin, parts_of
 from splitbrain.runner.judge import judge_run
 from splitbrain.systems.postgres import launch
 from splitbrain.systems.postgres.system import find_binaries
-from splitbrain.systems.sql.sessions import KvSession, TxnSession
+from splitbrain.systems.sql.session import KvSession, TxnSession
 from splitbrain.systems.sql.table import Table
 
 psycopg = pytest.importorskip("psycopg", reason="pip install 'splitbrain[postgres]'")

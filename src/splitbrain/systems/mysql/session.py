@@ -15,7 +15,7 @@ from pymysql.constants import CLIENT
 
 from splitbrain.errors import Definite, Undetermined
 from splitbrain.systems.mysql.endpoints import Server
-from splitbrain.systems.sql.sessions import Answer
+from splitbrain.systems.sql.session import Answer
 from splitbrain.systems.sql.table import Dialect
 
 _DEFINITE: Final[Mapping[int, str]] = {

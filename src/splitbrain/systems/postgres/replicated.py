@@ -34,7 +34,7 @@ from splitbrain.systems.postgres.launch import USER
 from splitbrain.systems.postgres.session import DIALECT, Connection
 from splitbrain.systems.program import ProgramSystem
 from splitbrain.systems.sql import running as replicated
-from splitbrain.systems.sql.sessions import Answer
+from splitbrain.systems.sql.session import Answer
 
 _POLL_S: Final = 0.1
 _SEGMENT_BITS: Final = 24

@@ -16,7 +16,7 @@ from psycopg.conninfo import conninfo_to_dict
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import Definite, HostError, RequestError, Undetermined
 from splitbrain.systems.endpoints import addresses_of, password_error
-from splitbrain.systems.sql.sessions import Answer
+from splitbrain.systems.sql.session import Answer
 from splitbrain.systems.sql.table import Dialect
 
 _DEFINITE: Final[Mapping[str, str]] = {

@@ -41,7 +41,7 @@ from splitbrain.systems.endpoints import has_endpoints
 from splitbrain.systems.existing_system import refuse_faults
 from splitbrain.systems.program import ProgramSystem, session_of
 from splitbrain.systems.sql.running import ExistingServers, Started
-from splitbrain.systems.sql.sessions import Answer
+from splitbrain.systems.sql.session import Answer
 from splitbrain.systems.sql.table import Dialect
 
 _REFUSALS: Final[Mapping[str, str]] = {

@@ -17,7 +17,7 @@ from splitbrain.systems import program
 from splitbrain.systems.existing_system import reads_own_node
 from splitbrain.systems.program import ProgramSystem
 from splitbrain.systems.sql.guarantees import isolation_of
-from splitbrain.systems.sql.sessions import Connection, KvSession, TxnSession
+from splitbrain.systems.sql.session import Connection, KvSession, TxnSession
 from splitbrain.systems.sql.table import Dialect, Table
 
 _POLL_S: Final = 0.05
