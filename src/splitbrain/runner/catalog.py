@@ -298,14 +298,16 @@ def resolve(spec: TestSpec, catalog: Catalog) -> Test:
 
 def _check_options(spec: TestSpec, catalog: Catalog) -> None:
     """Refuse unknown options, values that are not allowed, and options that only sim supports."""
-    from splitbrain.substrates.sim.knobs import OPTIONS as SIMULATOR_OPTIONS  # loads asyncio
+    from splitbrain.substrates.sim.knobs import SimOptions, clocks_ahead_ms  # loads asyncio
 
     for name, value in spec.options.items():
         if name not in catalog.options:
             raise UnknownName("option", name, catalog.options, loaded=spec.load)
         catalog.options[name].check(name, value)
-    catalog.spec_for_builtins(spec).per_node("clocks-ahead")
-    sim_only = sorted(SIMULATOR_OPTIONS.keys() & catalog.spec_for_builtins(spec).options.keys())
+    clocks_ahead_ms(catalog.spec_for_builtins(spec))
+    sim_only = sorted(
+        SimOptions.declarations().keys() & catalog.spec_for_builtins(spec).options.keys()
+    )
     if sim_only and spec.substrate != "sim":
         raise Unsupported(
             f"option {sim_only[0]} on {spec.substrate}: only simulated links and clocks can be so "

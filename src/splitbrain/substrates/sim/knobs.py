@@ -69,8 +69,6 @@ class SimOptions(Options, owner="sim"):
     )
 
 
-OPTIONS = SimOptions.declarations()
-
 _CHOICES: Mapping[str, tuple[Any, ...]] = {
     "sim-delay-ms": (0.5,) * 7 + (0.05, 3.0, 3.0),
     "sim-jitter-ms": (1.0,) * 7 + (0.0, 6.0, 6.0),

@@ -65,13 +65,13 @@ _NEEDS_LEADER: Final[_Metadata] = (("hasleader", "true"),)
 def outcome(code: grpc.StatusCode, text: str) -> Definite | Undetermined:
     """The exception for a failed call.
 
-    The text of an error decides.  The status code of gRPC is too coarse: ``UNAVAILABLE`` stands for a
-    refusal, a timeout and a broken connection alike.  A request has certainly failed only if the member
-    refused it *before* it proposed it to the cluster.  After these errors the outcome is unknown:
+    The text of the error decides.  gRPC's status code is too coarse, because ``UNAVAILABLE`` covers
+    rejections, timeouts and broken connections.  A request has certainly failed only if the member
+    rejected it *before* proposing it to the cluster.  After these errors the outcome is unknown:
 
-        etcdserver: mvcc: database space exceeded    the write that exceeds the quota is carried out, too
+        etcdserver: mvcc: database space exceeded    the write that exceeds the quota is also applied
         etcdserver: request timed out                it was proposed, and may still be decided
-        etcdserver: server stopped                   likewise
+        etcdserver: server stopped                   it may have been proposed
         etcdserver: leader changed                   only for reads, which change nothing
 
     >>> outcome(grpc.StatusCode.UNAVAILABLE, "etcdserver: no leader")

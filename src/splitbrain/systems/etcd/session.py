@@ -196,9 +196,9 @@ class _Txn(OptimisticTxn):
 class LockSession:
     """See ``contracts.workload.Locks``.
 
-    Each lock has a lease of its own, which the session keeps alive while it holds the lock.  etcd deletes a
-    lock with its lease.  So revoking the lease releases the lock, and also makes certain that an attempt
-    that timed out has failed.
+    These are the locks of etcd's lock service.  Each has its own lease, which the session keeps alive
+    while it holds the lock.  etcd deletes a lock together with its lease.  So revoking the lease
+    releases the lock, and also ensures that an attempt that timed out has failed.
 
     Args:
         member: of this session alone.

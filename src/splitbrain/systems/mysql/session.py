@@ -85,7 +85,7 @@ def outcome(error: pymysql.Error) -> Definite | Undetermined:
 
     Each error has a number (those of MariaDB and MySQL are the same below 1900).  After most errors the
     server has undone the statement.  Others may follow a commit that is already replicated, or the end
-    of the session.  So the outcome of every error that is not in this table is unknown.
+    of the session.  So the outcome of every error that is not in ``_DEFINITE`` is unknown.
 
     >>> outcome(pymysql.OperationalError(1213, "Deadlock found when trying to get lock"))
     Definite('deadlock: 1213 Deadlock found when trying to get lock')
@@ -139,7 +139,7 @@ IN_DATABASE: Final = msgspec.structs.replace(
 
 
 class Connection:
-    """See ``sql.connection.Connection``: it has a thread of its own, and a time limit.
+    """See ``sql.session.Connection``: it has a thread of its own, and a time limit.
 
     A Galera node returns "deadlock" (1213) for a commit that conflicts with another one.  It also
     does so if it is partitioned during such a conflict, and then the other nodes may have the

@@ -108,7 +108,7 @@ def outcome(error: psycopg.Error) -> Definite | Undetermined:
 
 
 class Connection:
-    """See ``sql.connection.Connection``: each statement has a time limit.
+    """See ``sql.session.Connection``: each statement has a time limit.
 
     Args:
         confirms: another server may have been promoted, which the standbys know.

@@ -71,8 +71,9 @@ _SETTING_NAMES: Final = (
 def outcome(error: RedisError) -> Definite | Undetermined:
     """The exception for a failed command that was sent.
 
-    The first word of an error reply is its code.  Redis returns those below before it executes a command.
-    After any other the outcome is unknown: ``ERR`` may also come from a proxy that does not know it.
+    The first word of an error reply is its code.  Redis returns the codes in ``_DEFINITE`` before it
+    executes a command.  After any other code the outcome is unknown, because even ``ERR`` may come
+    from a proxy that does not know the outcome.
 
     >>> outcome(ResponseError("NOREPLICAS Not enough good replicas to write."))
     Definite('no-replicas: NOREPLICAS Not enough good replicas to write.')

@@ -190,7 +190,7 @@ class _BlockingConnection:
 
 
 class _Connection:
-    """See ``sql.connection.Connection``."""
+    """See ``sql.session.Connection``."""
 
     def __init__(self, system: SqlSystem, inner: Any, timeout_s: float) -> None:
         self._system = system

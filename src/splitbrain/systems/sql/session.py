@@ -110,8 +110,8 @@ class KvSession:
 class TxnSession(WithoutTimestamps):
     """See ``contracts.workload.Transactions``.
 
-    A transaction whose ``COMMIT`` was not sent has certainly failed, whatever the error.  After that the
-    outcome is known only if the server answers.
+    A transaction whose ``COMMIT`` was not sent has certainly failed, whatever the error.  After that,
+    the outcome is known only if the server responds.
 
     Args:
         connect: opens a connection; a lost one is replaced before the next transaction.
