@@ -46,13 +46,15 @@ from splitbrain.systems.minitikv.replicas import ReplicaCheck
 from splitbrain.systems.minitikv.retention import ReaderSession, Retention
 from splitbrain.systems.minitikv.sessions import (
     KvSession,
+    RecentKeys,
     RecordTxn,
     SessionTxn,
     SharedCaller,
     TxnSession,
+    VariedKvSession,
+    VariedTxn,
     raw_client,
 )
-from splitbrain.systems.minitikv.varied_requests import RecentKeys, VariedKvSession, VariedTxn
 
 _READY_TIMEOUTS = 20
 """How many election timeouts to wait for a leader, at least 10 s."""
