@@ -38,8 +38,13 @@ from splitbrain.errors import Definite, NodeFailed
 from splitbrain.systems.minitikv.client_steps import CLIENT_ACTIONS, act_on_clients
 from splitbrain.systems.minitikv.conflicts import conflict_gauges
 from splitbrain.systems.minitikv.garbage import GarbageCollector, garbage_times
-from splitbrain.systems.minitikv.gauges import ReaderSession, Retention
-from splitbrain.systems.minitikv.load import BUCKET_MS, CountingCaller, Load
+from splitbrain.systems.minitikv.gauges import (
+    BUCKET_MS,
+    CountingCaller,
+    Load,
+    ReaderSession,
+    Retention,
+)
 from splitbrain.systems.minitikv.node_roles import labels_of
 from splitbrain.systems.minitikv.options import ResilienceOptions, SessionOptions
 from splitbrain.systems.minitikv.records import Records
