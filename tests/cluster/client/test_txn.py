@@ -15,7 +15,7 @@ from splitbrain.cluster.client.options import CommitPath, TxnIsolation, TxnOptio
 from splitbrain.cluster.client.snapshot import ScannedRange
 from splitbrain.cluster.client.txn import Transaction, TxnClient
 from splitbrain.errors import Definite, RequestError
-from splitbrain.systems.minitikv.conflicts import conflict_gauges
+from splitbrain.systems.minitikv.gauges import conflict_gauges
 
 from .simulated import Cluster, on_cluster
 

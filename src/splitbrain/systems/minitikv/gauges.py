@@ -12,11 +12,12 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, TypeVar
 
 from splitbrain.checkers.transactions.evidence import Footprint
 from splitbrain.cluster.client.gc import Holder
+from splitbrain.cluster.client.txn import TxnClient
 from splitbrain.contracts.workload import Body, TxnOptions
 from splitbrain.env import Caller, Pacer
 from splitbrain.env.tasks import start_task
@@ -175,3 +176,18 @@ class CountingCaller:
     async def call(self, node: str, request: Any, *, timeout_s: float) -> Any:
         self._load.count()
         return await self._inner.call(node, request, timeout_s=timeout_s)
+
+
+def conflict_gauges(clients: Iterable[object]) -> Sequence[dict[str, Any]]:
+    """The sums over all clients; none if there was no transaction."""
+    tallies = [client.conflict_stats for client in clients if isinstance(client, TxnClient)]
+    spent_ns = sum(tally.spent_ns for tally in tallies)
+    if not spent_ns:
+        return []
+    wasted_ns = sum(tally.wasted_ns for tally in tallies)
+    gauges = {
+        "aborts": sum(tally.aborts for tally in tallies),
+        "deadlocks": sum(tally.deadlocks for tally in tallies),
+        "wasted-percent": round(100 * wasted_ns / spent_ns, 2),
+    }
+    return [{"kind": "gauge", "name": name, "value": value} for name, value in gauges.items()]

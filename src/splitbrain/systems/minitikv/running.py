@@ -36,7 +36,6 @@ from splitbrain.env import Caller, Pacer
 from splitbrain.env.random import Random, Stream
 from splitbrain.errors import Definite, NodeFailed
 from splitbrain.systems.minitikv.client_steps import CLIENT_ACTIONS, act_on_clients
-from splitbrain.systems.minitikv.conflicts import conflict_gauges
 from splitbrain.systems.minitikv.garbage import GarbageCollector, garbage_times
 from splitbrain.systems.minitikv.gauges import (
     BUCKET_MS,
@@ -44,6 +43,7 @@ from splitbrain.systems.minitikv.gauges import (
     Load,
     ReaderSession,
     Retention,
+    conflict_gauges,
 )
 from splitbrain.systems.minitikv.node_roles import labels_of
 from splitbrain.systems.minitikv.options import ResilienceOptions, SessionOptions
