@@ -15,7 +15,7 @@ from splitbrain.checkers.transactions.evidence import Part
 from splitbrain.cluster.bugs import with_bugs
 from splitbrain.cluster.client.backoff import RetriesExhausted
 from splitbrain.cluster.client.commit import Committer
-from splitbrain.cluster.client.failpoints import ClientFailpoints
+from splitbrain.cluster.client.failpoints import ClientFailpoints, StepFault
 from splitbrain.cluster.client.gc import GarbageDriver, Holder
 from splitbrain.cluster.client.group_commit import Coordinator
 from splitbrain.cluster.client.options import ClientOptions
@@ -35,7 +35,6 @@ from splitbrain.contracts.workload import Kv, Transactions
 from splitbrain.env import Caller, Pacer
 from splitbrain.env.random import Random, Stream
 from splitbrain.errors import Definite, NodeFailed
-from splitbrain.systems.minitikv.client_steps import CLIENT_ACTIONS, act_on_clients
 from splitbrain.systems.minitikv.garbage import GarbageCollector, garbage_times
 from splitbrain.systems.minitikv.gauges import (
     BUCKET_MS,
@@ -60,6 +59,31 @@ from splitbrain.systems.minitikv.sessions import (
     VariedTxn,
     raw_client,
 )
+
+CLIENT_ACTIONS = ("client-arm", "client-disarm", "client-steps")
+
+
+def act_on_clients(
+    steps: ClientFailpoints, ttl_ms: int, action: str, arguments: Mapping[str, Any]
+) -> Mapping[str, Any]:
+    """Do one of the module's actions.
+
+    Raises:
+        ValueError: an argument is invalid.
+    """
+    if action == "client-arm":
+        seconds = float(arguments.get("seconds", arguments.get("ttls", 0.0) * ttl_ms / 1000))
+        fault = StepFault(
+            arguments["do"],
+            tuple(arguments.get("steps", ())),
+            pause_s=seconds,
+            count=int(arguments.get("count", 1)),
+        )
+        steps.arm(str(arguments.get("id", "")), fault)
+    elif action == "client-disarm":
+        steps.disarm(arguments.get("id"))
+    return {**steps.counts(), "ttl_ms": ttl_ms}
+
 
 _READY_TIMEOUTS = 20
 """How many election timeouts to wait for a leader, at least 10 s."""

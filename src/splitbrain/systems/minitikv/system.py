@@ -21,7 +21,6 @@ from splitbrain.env import Pacer
 from splitbrain.env.random import Random
 from splitbrain.errors import RequestError
 from splitbrain.history.history import History
-from splitbrain.systems.minitikv.client_steps import CLIENT_ACTIONS
 from splitbrain.systems.minitikv.knobs import drawn_knobs, drawn_options, world_options
 from splitbrain.systems.minitikv.node_roles import (
     MEMBERS,
@@ -43,6 +42,7 @@ from splitbrain.systems.minitikv.options import (
     StoreOptions,
     check_client_options,
 )
+from splitbrain.systems.minitikv.running import CLIENT_ACTIONS
 
 if TYPE_CHECKING:  # not loaded only to list systems
     from splitbrain.systems.minitikv.running import NodePlan
