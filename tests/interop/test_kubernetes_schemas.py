@@ -9,7 +9,7 @@ import pytest
 
 from splitbrain.systems.minitikv.kubernetes import objects
 from splitbrain.systems.minitikv.kubernetes.manifests import manifests
-from splitbrain.systems.minitikv.kubernetes.spec import Resources, ResourceSpec
+from splitbrain.systems.minitikv.kubernetes.resource import Resources, ResourceSpec
 from tests.interop.conftest import installed
 
 VALIDATE = """

@@ -22,9 +22,12 @@ from splitbrain.substrates.wheels import read_operator_source
 from splitbrain.systems.minitikv.kubernetes import objects
 from splitbrain.systems.minitikv.kubernetes.fields import write_time
 from splitbrain.systems.minitikv.kubernetes.observed import NodeStatus, observe
-from splitbrain.systems.minitikv.kubernetes.resource import spec_schema
+from splitbrain.systems.minitikv.kubernetes.resource import (
+    ResourceSpec,
+    read_resource_spec,
+    spec_schema,
+)
 from splitbrain.systems.minitikv.kubernetes.rollout import next_step
-from splitbrain.systems.minitikv.kubernetes.spec import ResourceSpec, read_resource_spec
 from splitbrain.systems.minitikv.kubernetes.status import status_of
 from splitbrain.systems.minitikv.reconcile.spec import InvalidSpec
 

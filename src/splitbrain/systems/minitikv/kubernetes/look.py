@@ -21,8 +21,11 @@ from splitbrain.systems.minitikv.kubernetes.fields import Object, condition, is_
 from splitbrain.systems.minitikv.kubernetes.names import check_cluster_name
 from splitbrain.systems.minitikv.kubernetes.objects import NODE_LABEL, PORT, Owner
 from splitbrain.systems.minitikv.kubernetes.observed import NodeStatus, Observation, observe
-from splitbrain.systems.minitikv.kubernetes.resource import KIND
-from splitbrain.systems.minitikv.kubernetes.spec import ResourceSpec, read_resource_spec
+from splitbrain.systems.minitikv.kubernetes.resource import (
+    KIND,
+    ResourceSpec,
+    read_resource_spec,
+)
 from splitbrain.systems.minitikv.kubernetes.status import (
     Condition,
     camel,

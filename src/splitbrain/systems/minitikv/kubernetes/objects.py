@@ -19,8 +19,7 @@ import msgspec
 from splitbrain.cluster.node import NodeConfig
 from splitbrain.systems.minitikv.kubernetes.fields import Object
 from splitbrain.systems.minitikv.kubernetes.names import DEFAULT_DOMAIN
-from splitbrain.systems.minitikv.kubernetes.resource import GROUP, KIND, VERSION
-from splitbrain.systems.minitikv.kubernetes.spec import ResourceSpec
+from splitbrain.systems.minitikv.kubernetes.resource import GROUP, KIND, VERSION, ResourceSpec
 from splitbrain.systems.minitikv.reconcile.nodes import (
     member_config,
     member_names,

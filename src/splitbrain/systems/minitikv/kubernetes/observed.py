@@ -38,7 +38,7 @@ from splitbrain.systems.minitikv.kubernetes.problems import (
     claim_problems,
     pod_problems,
 )
-from splitbrain.systems.minitikv.kubernetes.spec import ResourceSpec
+from splitbrain.systems.minitikv.kubernetes.resource import ResourceSpec
 from splitbrain.systems.minitikv.reconcile.nodes import (
     member_names,
     site_of,

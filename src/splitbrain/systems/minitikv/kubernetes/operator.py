@@ -28,8 +28,7 @@ from splitbrain.systems.minitikv.kubernetes.names import (
     cluster_domain,
 )
 from splitbrain.systems.minitikv.kubernetes.objects import Owner
-from splitbrain.systems.minitikv.kubernetes.resource import GROUP, PLURAL, VERSION
-from splitbrain.systems.minitikv.kubernetes.spec import ResourceSpec
+from splitbrain.systems.minitikv.kubernetes.resource import GROUP, PLURAL, VERSION, ResourceSpec
 from splitbrain.systems.minitikv.reconcile.rules import Elasticity
 from splitbrain.systems.minitikv.reconcile.state import Wish
 from splitbrain.systems.minitikv.reconcile.versions import delete_versions
