@@ -8,8 +8,13 @@ from __future__ import annotations
 
 from typing import Any
 
-from splitbrain.systems.minitikv.kubernetes.names import check_image, check_namespace
-from splitbrain.systems.minitikv.kubernetes.resource import GROUP, PLURAL, definition
+from splitbrain.systems.minitikv.kubernetes.resource import (
+    GROUP,
+    PLURAL,
+    check_image,
+    check_namespace,
+    definition,
+)
 
 NAME = "minitikv-operator"
 

@@ -18,8 +18,13 @@ import msgspec
 
 from splitbrain.cluster.node import NodeConfig
 from splitbrain.systems.minitikv.kubernetes.fields import Object
-from splitbrain.systems.minitikv.kubernetes.names import DEFAULT_DOMAIN
-from splitbrain.systems.minitikv.kubernetes.resource import GROUP, KIND, VERSION, ResourceSpec
+from splitbrain.systems.minitikv.kubernetes.resource import (
+    DEFAULT_DOMAIN,
+    GROUP,
+    KIND,
+    VERSION,
+    ResourceSpec,
+)
 from splitbrain.systems.minitikv.reconcile.nodes import (
     member_config,
     member_names,

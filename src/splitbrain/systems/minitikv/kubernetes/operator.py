@@ -22,13 +22,16 @@ from splitbrain.systems.minitikv.kubernetes.look import (
     member_addresses,
 )
 from splitbrain.systems.minitikv.kubernetes.manifests import NAME
-from splitbrain.systems.minitikv.kubernetes.names import (
+from splitbrain.systems.minitikv.kubernetes.objects import Owner
+from splitbrain.systems.minitikv.kubernetes.resource import (
+    GROUP,
+    PLURAL,
+    VERSION,
+    ResourceSpec,
     check_image,
     check_namespace,
     cluster_domain,
 )
-from splitbrain.systems.minitikv.kubernetes.objects import Owner
-from splitbrain.systems.minitikv.kubernetes.resource import GROUP, PLURAL, VERSION, ResourceSpec
 from splitbrain.systems.minitikv.reconcile.rules import Elasticity
 from splitbrain.systems.minitikv.reconcile.state import Wish
 from splitbrain.systems.minitikv.reconcile.versions import delete_versions
