@@ -20,7 +20,7 @@ from splitbrain.cluster.messages.region import Peer, Region
 from splitbrain.cluster.node import NodeConfig
 from splitbrain.substrates.wheels import read_operator_source
 from splitbrain.systems.minitikv.kubernetes import objects
-from splitbrain.systems.minitikv.kubernetes.fields import write_time
+from splitbrain.systems.minitikv.kubernetes.objects import write_time
 from splitbrain.systems.minitikv.kubernetes.observed import NodeStatus, observe
 from splitbrain.systems.minitikv.kubernetes.resource import (
     ResourceSpec,

@@ -19,8 +19,7 @@ import aiohttp
 import kopf
 
 from splitbrain.errors import HostError
-from splitbrain.systems.minitikv.kubernetes.fields import Object
-from splitbrain.systems.minitikv.kubernetes.objects import Owner
+from splitbrain.systems.minitikv.kubernetes.objects import Object, Owner
 
 _TIMEOUT = aiohttp.ClientTimeout(total=35)
 """Longer than an admission webhook may take, so that its failure is reported."""

@@ -17,8 +17,14 @@ from splitbrain.errors import Definite, RequestError
 from splitbrain.systems.minitikv.kubernetes import objects, rollout
 from splitbrain.systems.minitikv.kubernetes.api import Api, Refusal
 from splitbrain.systems.minitikv.kubernetes.driver import PlacementDriver, open_driver
-from splitbrain.systems.minitikv.kubernetes.fields import Object, condition, is_deleted
-from splitbrain.systems.minitikv.kubernetes.objects import NODE_LABEL, PORT, Owner
+from splitbrain.systems.minitikv.kubernetes.objects import (
+    NODE_LABEL,
+    PORT,
+    Object,
+    Owner,
+    condition,
+    is_deleted,
+)
 from splitbrain.systems.minitikv.kubernetes.observed import NodeStatus, Observation, observe
 from splitbrain.systems.minitikv.kubernetes.resource import (
     KIND,

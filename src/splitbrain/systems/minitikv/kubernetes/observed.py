@@ -19,19 +19,17 @@ from splitbrain.cluster.messages.pd import WatchTopologyReply
 from splitbrain.cluster.messages.pd_types import PdRegion, StoreMeta
 from splitbrain.cluster.messages.pd_types import StoreState as PdStoreState
 from splitbrain.cluster.messages.region import PeerRole
-from splitbrain.systems.minitikv.kubernetes.fields import (
+from splitbrain.systems.minitikv.kubernetes.objects import (
+    NAMES_ANNOTATION,
+    NODE_LABEL,
     Object,
     age_s,
+    has_current_resources,
     is_deleted,
     is_ready,
     ready_condition,
     seconds_since,
     write_time,
-)
-from splitbrain.systems.minitikv.kubernetes.objects import (
-    NAMES_ANNOTATION,
-    NODE_LABEL,
-    has_current_resources,
 )
 from splitbrain.systems.minitikv.kubernetes.problems import (
     Problem,

@@ -7,7 +7,7 @@ from datetime import datetime
 
 import msgspec
 
-from splitbrain.systems.minitikv.kubernetes.fields import (
+from splitbrain.systems.minitikv.kubernetes.objects import (
     Object,
     age_s,
     condition,
