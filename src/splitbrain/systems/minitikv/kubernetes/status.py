@@ -17,8 +17,7 @@ from typing import Any
 import msgspec
 
 from splitbrain.systems.minitikv.kubernetes.objects import condition, write_time
-from splitbrain.systems.minitikv.kubernetes.observed import Observation, RegionCounts
-from splitbrain.systems.minitikv.kubernetes.problems import Problem
+from splitbrain.systems.minitikv.kubernetes.observed import Observation, Problem, RegionCounts
 from splitbrain.systems.minitikv.kubernetes.rollout import next_step, progress
 from splitbrain.systems.minitikv.reconcile.plan import SETTLED
 from splitbrain.systems.minitikv.reconcile.spec import ClusterSpec
