@@ -15,8 +15,12 @@ from msgspec.structs import replace
 from splitbrain.cluster.messages.pd_types import StoreState
 from splitbrain.errors import Definite, RequestError
 from splitbrain.systems.minitikv.kubernetes import objects, rollout
-from splitbrain.systems.minitikv.kubernetes.api import Api, Refusal
-from splitbrain.systems.minitikv.kubernetes.driver import PlacementDriver, open_driver
+from splitbrain.systems.minitikv.kubernetes.api import (
+    Api,
+    PlacementDriver,
+    Refusal,
+    open_driver,
+)
 from splitbrain.systems.minitikv.kubernetes.objects import (
     NODE_LABEL,
     PORT,
