@@ -42,10 +42,15 @@ from splitbrain.systems.minitikv.kubernetes.status import (
     conditions,
     status_of,
 )
-from splitbrain.systems.minitikv.reconcile.nodes import member_names, store_names
 from splitbrain.systems.minitikv.reconcile.plan import Step, next_step
 from splitbrain.systems.minitikv.reconcile.rules import Elasticity
-from splitbrain.systems.minitikv.reconcile.spec import ClusterSpec, InvalidSpec, check_change
+from splitbrain.systems.minitikv.reconcile.spec import (
+    ClusterSpec,
+    InvalidSpec,
+    check_change,
+    member_names,
+    store_names,
+)
 from splitbrain.systems.minitikv.reconcile.state import ClusterState
 
 PODS, CLAIMS, SERVICES = "pods", "persistentvolumeclaims", "services"

@@ -25,14 +25,14 @@ from splitbrain.systems.minitikv.kubernetes.resource import (
     VERSION,
     ResourceSpec,
 )
-from splitbrain.systems.minitikv.reconcile.nodes import (
+from splitbrain.systems.minitikv.reconcile.spec import (
+    ClusterSpec,
     member_config,
     member_names,
     site_of,
     store_config,
     store_names,
 )
-from splitbrain.systems.minitikv.reconcile.spec import ClusterSpec
 
 Object = Mapping[str, Any]
 

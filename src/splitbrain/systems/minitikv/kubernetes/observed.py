@@ -33,14 +33,14 @@ from splitbrain.systems.minitikv.kubernetes.objects import (
     write_time,
 )
 from splitbrain.systems.minitikv.kubernetes.resource import ResourceSpec
-from splitbrain.systems.minitikv.reconcile.nodes import (
+from splitbrain.systems.minitikv.reconcile.spec import (
+    ClusterSpec,
     member_names,
     site_of,
     spares,
     store_names,
     store_number,
 )
-from splitbrain.systems.minitikv.reconcile.spec import ClusterSpec
 from splitbrain.systems.minitikv.reconcile.state import ClusterState, DriverState, StoreState
 
 _SCHEDULING_GRACE_S = 10.0

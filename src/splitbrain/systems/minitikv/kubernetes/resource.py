@@ -16,13 +16,13 @@ import msgspec
 
 from splitbrain.contracts.documents import describe
 from splitbrain.errors import RequestError
-from splitbrain.systems.minitikv.reconcile.nodes import member_names
 from splitbrain.systems.minitikv.reconcile.spec import (
     SITE,
     ClusterSpec,
     InvalidSpec,
     Recovery,
     Rule,
+    member_names,
     spec_of,
 )
 

@@ -41,14 +41,14 @@ from splitbrain.contracts.settings import size_bytes
 from splitbrain.env.random import Random
 from splitbrain.systems.minitikv.reconcile import plan
 from splitbrain.systems.minitikv.reconcile.loop import Reconciler
-from splitbrain.systems.minitikv.reconcile.nodes import (
+from splitbrain.systems.minitikv.reconcile.spec import (
     SITE_LABEL,
+    ClusterSpec,
     site_of,
     spares,
     store_names,
     store_number,
 )
-from splitbrain.systems.minitikv.reconcile.spec import ClusterSpec
 from splitbrain.systems.minitikv.reconcile.state import ClusterState, StoreState
 
 ROUND_S = 300.0

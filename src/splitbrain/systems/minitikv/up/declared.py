@@ -21,16 +21,18 @@ import msgspec
 from splitbrain.contracts.testbed import Testbed
 from splitbrain.errors import Definite, HostError, RequestError, Unsupported
 from splitbrain.systems.minitikv.reconcile.loop import Reconciler
-from splitbrain.systems.minitikv.reconcile.nodes import (
+from splitbrain.systems.minitikv.reconcile.plan import SETTLED
+from splitbrain.systems.minitikv.reconcile.spec import (
+    FIXED,
+    ClusterSpec,
     member_config,
     member_names,
+    read_spec,
     site_of,
     store_config,
     store_names,
     store_number,
 )
-from splitbrain.systems.minitikv.reconcile.plan import SETTLED
-from splitbrain.systems.minitikv.reconcile.spec import FIXED, ClusterSpec, read_spec
 from splitbrain.systems.minitikv.reconcile.state import ClusterState
 from splitbrain.systems.minitikv.reconcile.testbed import TestbedPlatform
 from splitbrain.systems.minitikv.reconcile.versions import delete_versions

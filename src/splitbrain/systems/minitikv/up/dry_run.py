@@ -10,9 +10,8 @@ import msgspec
 from splitbrain.contracts.settings import size_words
 from splitbrain.systems.minitikv.reconcile.growth import simulate
 from splitbrain.systems.minitikv.reconcile.loop import rehearse
-from splitbrain.systems.minitikv.reconcile.nodes import spares, store_names
 from splitbrain.systems.minitikv.reconcile.plan import Step
-from splitbrain.systems.minitikv.reconcile.spec import read_spec
+from splitbrain.systems.minitikv.reconcile.spec import read_spec, spares, store_names
 from splitbrain.systems.minitikv.reconcile.state import StoreState
 from splitbrain.systems.minitikv.up.files import read_record, read_state
 
