@@ -21,11 +21,11 @@ from typing import Any
 import pytest
 
 from splitbrain.cluster import connect
+from splitbrain.cluster.connection import delete_versions
 from splitbrain.errors import SplitbrainError
 from splitbrain.substrates.docker import image as images
 from splitbrain.systems.minitikv.kubernetes.manifests import manifests
 from splitbrain.systems.minitikv.kubernetes.resource import definition
-from splitbrain.systems.minitikv.reconcile.versions import delete_versions
 from tests.cluster.rpc.processes import find_port
 from tests.kubernetes.control_plane import ControlPlane, control_plane, missing_programs
 from tests.kubernetes.installation import OPERATOR, Installation, install, resource

@@ -24,6 +24,7 @@ from collections.abc import AsyncIterator, Sequence
 
 import msgspec
 
+from splitbrain.cluster.client.gc import GarbageDriver
 from splitbrain.cluster.client.options import ClientOptions, TxnOptions
 from splitbrain.cluster.client.pd_client import FOLLOW_WAIT_S, PdClient, follow
 from splitbrain.cluster.client.raw import RawClient, RawOptions
@@ -167,3 +168,20 @@ async def connect(
         yield client
     finally:
         await client.close()
+
+
+async def delete_versions(members: Sequence[str], life_s: float) -> int:
+    """Let the cluster delete versions that are older than ``life_s``.
+
+    Args:
+        members: addresses of the placement driver.
+        life_s: how long versions are kept.
+
+    Returns:
+        The safe point: all versions since this timestamp are kept.
+
+    Raises:
+        Definite, HostError: the cluster did not answer in time.
+    """
+    async with connect(members) as client:
+        return (await GarbageDriver(client.txn, life_s=life_s).round()).safe_point

@@ -14,6 +14,7 @@ import aiohttp
 import kopf
 import msgspec
 
+from splitbrain.cluster.connection import delete_versions
 from splitbrain.errors import Definite, SplitbrainError
 from splitbrain.systems.minitikv.kubernetes.api import Refusal, login, open_api
 from splitbrain.systems.minitikv.kubernetes.look import (
@@ -34,7 +35,6 @@ from splitbrain.systems.minitikv.kubernetes.resource import (
 )
 from splitbrain.systems.minitikv.reconcile.rules import Elasticity
 from splitbrain.systems.minitikv.reconcile.state import Wish
-from splitbrain.systems.minitikv.reconcile.versions import delete_versions
 
 LOOK_S = 2.0
 _COLLECT_S = 60.0

@@ -18,6 +18,7 @@ from typing import Any
 
 import msgspec
 
+from splitbrain.cluster.connection import delete_versions
 from splitbrain.contracts.testbed import Testbed
 from splitbrain.errors import Definite, HostError, RequestError, Unsupported
 from splitbrain.systems.minitikv.reconcile.loop import Reconciler
@@ -35,7 +36,6 @@ from splitbrain.systems.minitikv.reconcile.spec import (
 )
 from splitbrain.systems.minitikv.reconcile.state import ClusterState
 from splitbrain.systems.minitikv.reconcile.testbed import TestbedPlatform
-from splitbrain.systems.minitikv.reconcile.versions import delete_versions
 from splitbrain.systems.minitikv.running import NodePlan, RunningMinitikv
 from splitbrain.systems.minitikv.system import SCALE
 from splitbrain.systems.minitikv.up.cluster import Viewer
