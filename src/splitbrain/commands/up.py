@@ -19,8 +19,7 @@ from splitbrain.commands.flags import NumberRange
 if TYPE_CHECKING:
     from rich.live import Live
 
-    from splitbrain.systems.minitikv.up.cluster import Served
-    from splitbrain.systems.minitikv.up.status import ClusterStatus
+    from splitbrain.systems.minitikv.up.cluster import ClusterStatus, Served
 
 _LOG_INTERVAL_S = 10.0
 
@@ -288,7 +287,7 @@ def _connection_text(served: Served) -> str:
 def _status_line(status: ClusterStatus) -> str:
     """The cluster's status in one line.
 
-    >>> from splitbrain.systems.minitikv.up.status import ClusterStatus, StoreStatus
+    >>> from splitbrain.systems.minitikv.up.cluster import ClusterStatus, StoreStatus
     >>> one = StoreStatus(node="n1", address="127.0.0.1:1", state="up", regions=2, leaders=2)
     >>> two = StoreStatus(node="n2", address="127.0.0.1:2", state="down")
     >>> status = ClusterStatus(
