@@ -13,7 +13,7 @@ from splitbrain.systems.minitikv.reconcile.loop import rehearse
 from splitbrain.systems.minitikv.reconcile.plan import Step
 from splitbrain.systems.minitikv.reconcile.spec import read_spec, spares, store_names
 from splitbrain.systems.minitikv.reconcile.state import StoreState
-from splitbrain.systems.minitikv.up.files import read_record, read_state
+from splitbrain.systems.minitikv.up.declared import read_record, read_state
 
 
 def planned_steps(path: Path, directory: Path | None) -> list[Step]:
