@@ -171,7 +171,7 @@ def _refuse_options_of_spec() -> None:
 
 
 def _print_steps(spec: Path, directory: Path | None) -> None:
-    from splitbrain.systems.minitikv.up.dry_run import planned_steps
+    from splitbrain.systems.minitikv.up.declared import planned_steps
 
     steps = planned_steps(spec, directory)
     for number, step in enumerate(steps, start=1):
@@ -182,7 +182,7 @@ def _print_steps(spec: Path, directory: Path | None) -> None:
 
 def _print_week(path: Path, growth: float, seed: int) -> None:
     """Print the steps of a simulated week, and what would happen to a cluster that cannot grow."""
-    from splitbrain.systems.minitikv.up.dry_run import week_of_growth
+    from splitbrain.systems.minitikv.up.declared import week_of_growth
 
     click.echo("time      stores       data  fullest disk")
     for line in week_of_growth(path, growth, seed):
