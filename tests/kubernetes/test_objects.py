@@ -20,6 +20,7 @@ from splitbrain.cluster.messages.region import Peer, Region
 from splitbrain.cluster.node import NodeConfig
 from splitbrain.substrates.wheels import read_operator_source
 from splitbrain.systems.minitikv.kubernetes import objects
+from splitbrain.systems.minitikv.kubernetes.manifests import MODULE
 from splitbrain.systems.minitikv.kubernetes.objects import write_time
 from splitbrain.systems.minitikv.kubernetes.observed import NodeStatus, observe
 from splitbrain.systems.minitikv.kubernetes.resource import (
@@ -304,11 +305,12 @@ def test_nodes_can_read_their_configuration() -> None:
     assert storage == str(20 << 30)
 
 
-def test_the_image_has_what_the_operator_imports(tmp_path: Path) -> None:
+@pytest.mark.parametrize("module", [MODULE, "splitbrain.systems.minitikv.kubernetes"])
+def test_the_image_has_what_the_operator_imports(tmp_path: Path, module: str) -> None:
     for name, content in read_operator_source().files.items():
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_bytes(content)
-    command = [sys.executable, "-m", "splitbrain.systems.minitikv.kubernetes"]
+    command = [sys.executable, "-m", module]
     environment = {**os.environ, "PYTHONPATH": str(tmp_path)}
     result = subprocess.run(
         command, cwd=tmp_path, env=environment, capture_output=True, text=True, check=False

@@ -45,13 +45,27 @@ NODE = (
     "__init__.py",
     "_compat/__init__.py",
     "_compat/*.txt",
-    "cluster/**/*.py",
+    "cluster/*.py",
+    *(
+        f"cluster/{package}/*.py"
+        for package in (
+            "bugs",
+            "client",
+            "messages",
+            "mvcc",
+            "pd",
+            "raft",
+            "rpc",
+            "storage",
+            "store",
+        )
+    ),
     "env/**/*.py",
     "errors.py",
     "substrates/__init__.py",
     *AGENT,
 )
-"""What a node of minitikv runs, and the agent beside it."""
+"""What a node of minitikv runs, and the agent beside it.  Seeded bugs import the client."""
 
 OPERATOR = (
     *NODE,

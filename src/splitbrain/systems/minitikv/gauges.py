@@ -1,12 +1,12 @@
-"""The cost of old versions, and the latency of reading them: gauges of a run with ``gc-life-s``.
+"""Measurements that experiments compare: the cost of old versions and of conflicts, and the load.
+
+A run with ``gc-life-s`` has these gauges.  With ``gc-life-s=0`` it keeps every version.
 
     stored-bytes, stored-versions           of all replicas together, each second and at the end
-    peak-stored-bytes                       the most of these
-    refused-reads                           reads at older versions that were refused as collected
-    old-read-p50-ms, old-read-p99-ms        latency of the others
+    peak-stored-bytes                       the maximum of stored-bytes
+    refused-reads                           reads of old versions that had been collected
+    old-read-p50-ms, old-read-p99-ms        latency of the other reads of old versions
     new-read-p50-ms, new-read-p99-ms        latency of reads of the newest versions
-
-``gc-life-s=0`` gives the same gauges for a run that keeps every version.
 """
 
 from __future__ import annotations
@@ -28,6 +28,9 @@ T = TypeVar("T")
 _SAMPLE_S = 1.0
 
 Statuses = Mapping[str, Mapping[str, Any]]
+
+
+# -- old versions ------------------------------------------------------------------------------
 
 
 class Retention:
@@ -145,11 +148,13 @@ class ReaderSession:
         return result
 
 
+# -- load and conflicts ------------------------------------------------------------------------
+
 BUCKET_MS = 100
 
 
 class Load:
-    """Counts what all clients send.
+    """Counts the requests of all clients, per ``BUCKET_MS``.
 
     Args:
         time_ns: since the test began.
@@ -179,7 +184,7 @@ class CountingCaller:
 
 
 def conflict_gauges(clients: Iterable[object]) -> Sequence[dict[str, Any]]:
-    """The sums over all clients; none if there was no transaction."""
+    """The cost of conflicts, summed over all clients; empty if there was no transaction."""
     tallies = [client.conflict_stats for client in clients if isinstance(client, TxnClient)]
     spent_ns = sum(tally.spent_ns for tally in tallies)
     if not spent_ns:
@@ -190,4 +195,4 @@ def conflict_gauges(clients: Iterable[object]) -> Sequence[dict[str, Any]]:
         "deadlocks": sum(tally.deadlocks for tally in tallies),
         "wasted-percent": round(100 * wasted_ns / spent_ns, 2),
     }
-    return [{"kind": "gauge", "name": name, "value": value} for name, value in gauges.items()]
+    return [_gauge(name, value) for name, value in gauges.items()]

@@ -63,28 +63,6 @@ from splitbrain.systems.minitikv.sessions import (
 CLIENT_ACTIONS = ("client-arm", "client-disarm", "client-steps")
 
 
-def act_on_clients(
-    steps: ClientFailpoints, ttl_ms: int, action: str, arguments: Mapping[str, Any]
-) -> Mapping[str, Any]:
-    """Do one of the module's actions.
-
-    Raises:
-        ValueError: an argument is invalid.
-    """
-    if action == "client-arm":
-        seconds = float(arguments.get("seconds", arguments.get("ttls", 0.0) * ttl_ms / 1000))
-        fault = StepFault(
-            arguments["do"],
-            tuple(arguments.get("steps", ())),
-            pause_s=seconds,
-            count=int(arguments.get("count", 1)),
-        )
-        steps.arm(str(arguments.get("id", "")), fault)
-    elif action == "client-disarm":
-        steps.disarm(arguments.get("id"))
-    return {**steps.counts(), "ttl_ms": ttl_ms}
-
-
 _READY_TIMEOUTS = 20
 """How many election timeouts to wait for a leader, at least 10 s."""
 
@@ -485,3 +463,32 @@ def _program(testbed: Testbed, node: Node, plan: NodePlan, random: Random) -> Pr
         control=True,
         build=lambda env: build_node(plan.store, plan.pd, env),
     )
+
+
+def act_on_clients(
+    steps: ClientFailpoints, ttl_ms: int, action: str, arguments: Mapping[str, Any]
+) -> Mapping[str, Any]:
+    """Pause or drop transactions of the run's own clients at named steps.
+
+    client-arm     {id, do, steps, [count], [ttls | seconds]}
+                   pause or drop the next transactions that reach one of the steps
+    client-disarm  {[id]}     remove such a rule; without an id, all rules
+    client-steps   {}         ``ClientFailpoints.counts``, and ttl_ms, a lock's time to live
+
+    ``ttls`` is a multiple of a lock's time to live: 1.5 pauses a transaction until its locks expire.
+
+    Raises:
+        ValueError: an argument is invalid.
+    """
+    if action == "client-arm":
+        seconds = float(arguments.get("seconds", arguments.get("ttls", 0.0) * ttl_ms / 1000))
+        fault = StepFault(
+            arguments["do"],
+            tuple(arguments.get("steps", ())),
+            pause_s=seconds,
+            count=int(arguments.get("count", 1)),
+        )
+        steps.arm(str(arguments.get("id", "")), fault)
+    elif action == "client-disarm":
+        steps.disarm(arguments.get("id"))
+    return {**steps.counts(), "ttl_ms": ttl_ms}

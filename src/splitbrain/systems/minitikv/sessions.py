@@ -1,6 +1,11 @@
 """Sessions with a minitikv or a TiKV in the vocabularies ``kv`` and ``txn``: values are JSON in bytes.
 
 A value that cannot be decoded is a wrong answer, and is reported as such.
+
+A store has separate code for requests of one key, of several keys and of a range, but workloads use only
+the requests that most databases have.  With ``--option requests=varied``, a session chooses the kind
+of request at random for each operation, and adds other keys that it has used, so that the request goes
+to several regions.
 """
 
 from __future__ import annotations
@@ -52,6 +57,9 @@ def as_stored(data: bytes | None, key: str) -> Any:
         return decoded(data, key)
     except Undecodable as error:
         return error.ext
+
+
+# -- raw keys ----------------------------------------------------------------------------------
 
 
 class KvSession:
@@ -133,6 +141,9 @@ def raw_client(
 
 def _encoded(value: Any) -> bytes | None:
     return None if value is None else encoded(value)
+
+
+# -- transactions ------------------------------------------------------------------------------
 
 
 class TxnSession:
@@ -320,6 +331,8 @@ def _record_facts(footprint: Footprint, txn: Transaction, prefix: str) -> None:
     footprint.prewritten_ns = facts.prewritten_ns
     footprint.commit_asked_ns = facts.commit_asked_ns
 
+
+# -- varied requests ---------------------------------------------------------------------------
 
 _RECENT_MAX = 8
 _OTHER_KEY_COUNTS = (0, 1, 1, 3)

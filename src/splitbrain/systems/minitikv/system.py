@@ -42,7 +42,6 @@ from splitbrain.systems.minitikv.options import (
     StoreOptions,
     check_client_options,
 )
-from splitbrain.systems.minitikv.running import CLIENT_ACTIONS
 
 if TYPE_CHECKING:  # not loaded only to list systems
     from splitbrain.systems.minitikv.running import NodePlan
@@ -118,7 +117,9 @@ class Minitikv(System):
             "pd-set-store",
             "add-store",
             "gc",
-            *CLIENT_ACTIONS,
+            "client-arm",
+            "client-disarm",
+            "client-steps",
             "failpoint-arm",
             "failpoint-list",
             "pd-failpoint-arm",

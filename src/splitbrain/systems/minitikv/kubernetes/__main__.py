@@ -5,15 +5,14 @@ import logging
 import sys
 
 from splitbrain.errors import SplitbrainError
+from splitbrain.systems.minitikv.kubernetes.manifests import MODULE
 from splitbrain.systems.minitikv.kubernetes.operator import operate
 
 
 def main(arguments: list[str]) -> int:
     """Run until a signal; the process's exit code."""
     if len(arguments) != 2:
-        return _fail(
-            "usage: python -m splitbrain.systems.minitikv.kubernetes IMAGE NAMESPACE", 2
-        )
+        return _fail(f"usage: python -m {MODULE} IMAGE NAMESPACE", 2)
     logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s %(message)s")
     logging.getLogger("kopf.objects").setLevel(logging.WARNING)  # it logs each call of a timer
     image, namespace = arguments

@@ -1,6 +1,6 @@
-"""The calls of the Kubernetes API that steps need, with kopf's own login.
+"""The operator's calls: to the Kubernetes API with kopf's own login, and to the placement driver.
 
-A session lives for one reconciliation, so that the next one reads a token that was renewed meanwhile.
+An API session lives for one reconciliation, so that the next one reads a token that was renewed meanwhile.
 
     /api/v1/namespaces/NAMESPACE/pods                 GET ?labelSelector=, POST
     /api/v1/namespaces/NAMESPACE/pods/NAME            DELETE
@@ -123,7 +123,9 @@ async def open_api(owner: Owner, info: kopf.ConnectionInfo) -> AsyncIterator[Api
         yield Api(session, info.server, owner)
 
 
-_TIMEOUT_S = 2.0
+# -- the placement driver ----------------------------------------------------------------------
+
+_PD_TIMEOUT_S = 2.0
 
 
 class PlacementDriver:
@@ -155,7 +157,7 @@ class PlacementDriver:
     async def _request(self, request: object) -> Any:
         if self._client is None:
             raise Definite("no-pd", "no member runs")
-        retry_budget = RetryBudget(self._pacer, self._backoff.fork(), timeout_s=_TIMEOUT_S)
+        retry_budget = RetryBudget(self._pacer, self._backoff.fork(), timeout_s=_PD_TIMEOUT_S)
         return await self._client.ask(request, retry_budget)
 
 

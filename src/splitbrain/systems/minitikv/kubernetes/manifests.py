@@ -17,6 +17,8 @@ from splitbrain.systems.minitikv.kubernetes.resource import (
 )
 
 NAME = "minitikv-operator"
+MODULE = "splitbrain.kubernetes"
+"""The name under which ``python -m`` starts the operator in an image of any version of splitbrain."""
 
 
 def manifests(image: str, namespace: str) -> list[dict[str, Any]]:
@@ -69,13 +71,7 @@ def _deployment(image: str, metadata: dict[str, str]) -> dict[str, Any]:
     container = {
         "name": "operator",
         "image": image,
-        "command": [
-            "python",
-            "-m",
-            "splitbrain.systems.minitikv.kubernetes",
-            image,
-            metadata["namespace"],
-        ],
+        "command": ["python", "-m", MODULE, image, metadata["namespace"]],
         "resources": {"requests": {"cpu": "50m", "memory": "128Mi"}},
         "securityContext": {
             "allowPrivilegeEscalation": False,

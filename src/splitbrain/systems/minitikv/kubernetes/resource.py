@@ -1,8 +1,15 @@
-"""The custom resource ``MinitikvCluster``.
+"""The custom resource ``MinitikvCluster``: its names, its spec and its definition.
 
-Its spec is a ``spec.ResourceSpec``, and the schema that the API server
-checks is derived from that type.  The server checks the name and each field alone.  Contradictions
-between fields are reported by the condition ``Degraded``.
+The spec has the keys of ``cluster.toml``, and the resources of the Pods:
+
+>>> spec = read_resource_spec({"cpus": 2, "resources": {"requests": {"memory": "1Gi"}}})
+>>> spec.container_resources("n1")
+{'requests': {'memory': '1Gi'}, 'limits': {'cpu': '2000m'}}
+>>> spec.container_resources("pd1")
+{'requests': {'memory': '1Gi'}}
+
+The schema that the API server checks is derived from ``ResourceSpec``.  The server checks the name and
+each field alone.  Contradictions between fields are reported by the condition ``Degraded``.
 """
 
 from __future__ import annotations
@@ -25,6 +32,14 @@ from splitbrain.systems.minitikv.reconcile.spec import (
     member_names,
     spec_of,
 )
+
+GROUP = "minitikv.splitbrain"
+VERSION = "v1alpha1"
+KIND = "MinitikvCluster"
+PLURAL = "minitikvclusters"
+
+
+# -- names that users choose -------------------------------------------------------------------
 
 NAME_LENGTH_MAX = 63
 CLUSTER_NAME = "[a-z]([-a-z0-9]*[a-z0-9])?"
@@ -79,6 +94,8 @@ def cluster_domain(resolv_conf: str) -> str:
     match = re.search(r"^search\s+[^.\s]+\.svc\.(\S+)", resolv_conf, re.MULTILINE)
     return match[1].rstrip(".") if match else DEFAULT_DOMAIN
 
+
+# -- the spec ----------------------------------------------------------------------------------
 
 ResourceName: TypeAlias = Literal["cpu", "memory", "ephemeral-storage"]
 QUANTITY = (
@@ -168,10 +185,7 @@ def _amount(quantity: str) -> Fraction:
     return Fraction(match[1]) * _FACTORS[suffix] if suffix in _FACTORS else Fraction(quantity)
 
 
-GROUP = "minitikv.splitbrain"
-VERSION = "v1alpha1"
-KIND = "MinitikvCluster"
-PLURAL = "minitikvclusters"
+# -- the definition ----------------------------------------------------------------------------
 
 _KINDS = {kind.__name__: kind for kind in (ResourceSpec, Resources, Recovery, Rule)}
 _TYPES = {str: "string", int: "integer", float: "number"}

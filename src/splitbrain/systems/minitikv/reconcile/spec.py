@@ -364,6 +364,8 @@ def _value_text(value: Any) -> str:
     return (", ".join(value) or "none") if isinstance(value, tuple) else str(value)
 
 
+# -- the nodes: names, sites and configurations ------------------------------------------------
+
 SITE_LABEL = "zone"
 """The label by which the placement driver knows a store's site."""
 _REPLACEMENTS = 100
@@ -378,6 +380,9 @@ def member_names(spec: ClusterSpec) -> tuple[str, ...]:
 
 def store_names(spec: ClusterSpec, last: int) -> tuple[str, ...]:
     """Names of all stores, including later ones; ``last`` is the highest number so far.
+
+    The placement driver never takes back a store that it has emptied, so a new store has a new name.
+    When a node starts, it gets the names of all stores that may be added later.
 
     >>> store_names(ClusterSpec(stores=3), 3)[-1], store_names(ClusterSpec(stores=3), 9)[-1]
     ('n106', 'n112')
