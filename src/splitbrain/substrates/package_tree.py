@@ -69,12 +69,11 @@ NODE = (
 
 OPERATOR = (
     *NODE,
-    "contracts/__init__.py",
-    "contracts/descriptions.py",
-    "contracts/durations.py",
-    "contracts/toml_lines.py",
+    "contracts/*.py",
     "history/__init__.py",
     "history/text.py",
+    "systems/__init__.py",
+    "systems/minitikv/__init__.py",
     "systems/minitikv/kubernetes/*.py",
     "systems/minitikv/reconcile/*.py",
 )
