@@ -12,7 +12,7 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from tests.kubernetes.control_plane import ControlPlane
+from tests.systems.minitikv.kubernetes.control_plane import ControlPlane
 
 PORT = 20160
 _FAST_OPERATOR = """

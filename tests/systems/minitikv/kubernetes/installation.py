@@ -10,9 +10,9 @@ from typing import Any
 from click.testing import CliRunner
 
 from splitbrain.cli import main
-from tests.kubernetes.control_plane import ControlPlane
-from tests.kubernetes.machines import Machines
-from tests.kubernetes.runtimes import PORT, Containers, Processes
+from tests.systems.minitikv.kubernetes.control_plane import ControlPlane
+from tests.systems.minitikv.kubernetes.machines import Machines
+from tests.systems.minitikv.kubernetes.runtimes import PORT, Containers, Processes
 
 OPERATOR = "minitikv-operator"
 

@@ -13,7 +13,7 @@ from typing import Protocol
 
 import requests
 
-from tests.kubernetes.control_plane import ControlPlane
+from tests.systems.minitikv.kubernetes.control_plane import ControlPlane
 
 
 class Running(Protocol):
