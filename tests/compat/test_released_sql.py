@@ -26,7 +26,14 @@ from splitbrain.data_access.tables import Column, Span, Table, Tables
 from splitbrain.data_access.variables import LEVELS, VERSION, Variables
 from sqlglot import exp
 
+from tests.cluster.frontends.conftest import MemoryClient
+
 CREATE = "CREATE TABLE t (id INT PRIMARY KEY, v VARCHAR(5) DEFAULT 'x')"
+
+
+@pytest.fixture
+def memory() -> MemoryClient:
+    return MemoryClient()
 
 
 def tree(sql: str) -> Any:

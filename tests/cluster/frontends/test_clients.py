@@ -30,7 +30,7 @@ from splitbrain.substrates.heal import heal
 from tests.cluster.rpc.processes import find_port
 
 SPLITBRAIN = (sys.executable, "-m", "splitbrain")
-MONGO_CLIENT = Path(__file__).parents[2] / "examples" / "mongodb-client" / "client.py"
+MONGO_CLIENT = Path(__file__).parents[3] / "examples" / "mongodb-client" / "client.py"
 
 
 class Up:

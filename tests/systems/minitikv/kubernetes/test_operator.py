@@ -27,8 +27,17 @@ from splitbrain.substrates.docker import image as images
 from splitbrain.systems.minitikv.kubernetes.manifests import manifests
 from splitbrain.systems.minitikv.kubernetes.resource import definition
 from tests.cluster.rpc.processes import find_port
-from tests.systems.minitikv.kubernetes.control_plane import ControlPlane, control_plane, missing_programs
-from tests.systems.minitikv.kubernetes.installation import OPERATOR, Installation, install, resource
+from tests.systems.minitikv.kubernetes.control_plane import (
+    ControlPlane,
+    control_plane,
+    missing_programs,
+)
+from tests.systems.minitikv.kubernetes.installation import (
+    OPERATOR,
+    Installation,
+    install,
+    resource,
+)
 from tests.systems.minitikv.kubernetes.machines import add_machines
 from tests.systems.minitikv.kubernetes.runtimes import Containers, Processes
 
