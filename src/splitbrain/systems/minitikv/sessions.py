@@ -2,7 +2,7 @@
 
 A value that cannot be decoded is a wrong answer, and is reported as such.
 
-A store has separate code for requests of one key, of several keys and of a range, but workloads use only
+A store has separate code for requests of one key, several keys and a range, but workloads use only
 the requests that most databases have.  With ``--option requests=varied``, a session chooses the kind
 of request at random for each operation, and adds other keys that it has used, so that the request goes
 to several regions.

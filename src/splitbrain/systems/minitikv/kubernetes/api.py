@@ -1,6 +1,6 @@
 """The operator's calls: to the Kubernetes API with kopf's own login, and to the placement driver.
 
-An API session lives for one reconciliation, so that the next one reads a token that was renewed meanwhile.
+An API session lasts for one reconciliation, so that the next one reads a renewed token.
 
     /api/v1/namespaces/NAMESPACE/pods                 GET ?labelSelector=, POST
     /api/v1/namespaces/NAMESPACE/pods/NAME            DELETE
