@@ -32,9 +32,8 @@ generator that follows. You seldom write one: you combine those below.
 each example can be tried at a prompt, after these lines. The tests do that with every one of them.
 
 ```python
-from splitbrain.harness.generator import *  # map and filter take the place of Python's own
-from splitbrain.env.random import Random
-from splitbrain.errors import HarnessError
+from splitbrain.generators import *  # map and filter take the place of Python's own
+from splitbrain import HarnessError
 from msgspec.structs import replace  # an operation with other fields
 ```
 """

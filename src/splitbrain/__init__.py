@@ -1,7 +1,7 @@
 """splitbrain: does a distributed system keep its promises when networks split and nodes die?
 
-The public names are loaded lazily (PEP 562), because a node process of the bundled cluster imports
-this package too and must not pay for numpy or networkx.
+This module and ``splitbrain.generators`` are the public API, which docs/api.md describes.  Names are
+imported on first use, because every node process of minitikv imports this package too.
 """
 
 from __future__ import annotations
@@ -10,62 +10,147 @@ import sys
 from importlib import import_module
 from importlib.machinery import ModuleSpec, PathFinder
 from types import ModuleType
-from typing import Any
+from typing import TYPE_CHECKING, Any
+
+if TYPE_CHECKING:
+    from splitbrain.checkers.budget import Budget
+    from splitbrain.checkers.linearizable.checker import LinearizableChecker
+    from splitbrain.checkers.linearizable.sequential_object import ANY, SequentialObject
+    from splitbrain.checkers.verdict import Anomaly, Checker, Result
+    from splitbrain.contracts.fault import Fault, Limit, Proof, Shape
+    from splitbrain.contracts.option import Options, option
+    from splitbrain.contracts.spec import TestSpec
+    from splitbrain.contracts.system import System
+    from splitbrain.contracts.testbed import Program
+    from splitbrain.contracts.workload import Taken, Workload
+    from splitbrain.env.invariants import Agreement
+    from splitbrain.env.places import Place
+    from splitbrain.env.random import Stream
+    from splitbrain.errors import (
+        CannotError,
+        Definite,
+        HarnessError,
+        RequestError,
+        Undecodable,
+        Undetermined,
+        Unsupported,
+    )
+    from splitbrain.history.history import History
+    from splitbrain.history.op import Op
+    from splitbrain.nemesis.custom import fault
+    from splitbrain.nemesis.ledger import Harm
+    from splitbrain.runner.catalog import bundled
+    from splitbrain.skeletons import stand_in
+    from splitbrain.systems.endpoint_system import EndpointSystem
+    from splitbrain.systems.program import ProgramSystem, outcome
+    from splitbrain.systems.sql.own import SqlSystem
+    from splitbrain.systems.sql.table import Dialect
+    from splitbrain.systems.versioned import Versioned
+    from splitbrain.workloads.clients import KvClient
+    from splitbrain.workloads.kv import kv_ops
 
 __version__ = "0.1.0"
 
-_HOMES = {
-    "Definite": "splitbrain.errors",
-    "Dialect": "splitbrain.systems.sql.table",
-    "EndpointSystem": "splitbrain.systems.endpoint_system",
-    "Fault": "splitbrain.contracts.fault",
-    "History": "splitbrain.history.history",
-    "KvClient": "splitbrain.workloads.clients",
-    "Limit": "splitbrain.contracts.fault",
-    "LinearizableChecker": "splitbrain.checkers.linearizable.checker",
-    "Op": "splitbrain.history.op",
-    "Program": "splitbrain.contracts.testbed",
-    "ProgramSystem": "splitbrain.systems.program",
-    "Result": "splitbrain.checkers.verdict",
-    "SequentialObject": "splitbrain.checkers.linearizable.sequential_object",
-    "SqlSystem": "splitbrain.systems.sql.own",
-    "TestSpec": "splitbrain.contracts.spec",
-    "Undecodable": "splitbrain.errors",
-    "Undetermined": "splitbrain.errors",
-    "Workload": "splitbrain.contracts.workload",
-    "fault": "splitbrain.nemesis.custom",
-    "kv_ops": "splitbrain.workloads.kv",
-}
-
 __all__ = [
+    "ANY",
+    "Agreement",
+    "Anomaly",
+    "Budget",
+    "CannotError",
+    "Checker",
     "Definite",
     "Dialect",
     "EndpointSystem",
     "Fault",
+    "Harm",
+    "HarnessError",
     "History",
     "KvClient",
     "Limit",
     "LinearizableChecker",
     "Op",
+    "Options",
+    "Place",
     "Program",
     "ProgramSystem",
+    "Proof",
+    "RequestError",
     "Result",
     "SequentialObject",
+    "Shape",
     "SqlSystem",
+    "Stream",
+    "System",
+    "Taken",
     "TestSpec",
     "Undecodable",
     "Undetermined",
+    "Unsupported",
+    "Versioned",
     "Workload",
     "__version__",
+    "bundled",
     "fault",
     "kv_ops",
+    "option",
+    "outcome",
+    "stand_in",
 ]
+
+_HOMES = {
+    "ANY": "splitbrain.checkers.linearizable.sequential_object",
+    "Agreement": "splitbrain.env.invariants",
+    "Anomaly": "splitbrain.checkers.verdict",
+    "Budget": "splitbrain.checkers.budget",
+    "CannotError": "splitbrain.errors",
+    "Checker": "splitbrain.checkers.verdict",
+    "Definite": "splitbrain.errors",
+    "Dialect": "splitbrain.systems.sql.table",
+    "EndpointSystem": "splitbrain.systems.endpoint_system",
+    "Fault": "splitbrain.contracts.fault",
+    "Harm": "splitbrain.nemesis.ledger",
+    "HarnessError": "splitbrain.errors",
+    "History": "splitbrain.history.history",
+    "KvClient": "splitbrain.workloads.clients",
+    "Limit": "splitbrain.contracts.fault",
+    "LinearizableChecker": "splitbrain.checkers.linearizable.checker",
+    "Op": "splitbrain.history.op",
+    "Options": "splitbrain.contracts.option",
+    "Place": "splitbrain.env.places",
+    "Program": "splitbrain.contracts.testbed",
+    "ProgramSystem": "splitbrain.systems.program",
+    "Proof": "splitbrain.contracts.fault",
+    "RequestError": "splitbrain.errors",
+    "Result": "splitbrain.checkers.verdict",
+    "SequentialObject": "splitbrain.checkers.linearizable.sequential_object",
+    "Shape": "splitbrain.contracts.fault",
+    "SqlSystem": "splitbrain.systems.sql.own",
+    "Stream": "splitbrain.env.random",
+    "System": "splitbrain.contracts.system",
+    "Taken": "splitbrain.contracts.workload",
+    "TestSpec": "splitbrain.contracts.spec",
+    "Undecodable": "splitbrain.errors",
+    "Undetermined": "splitbrain.errors",
+    "Unsupported": "splitbrain.errors",
+    "Versioned": "splitbrain.systems.versioned",
+    "Workload": "splitbrain.contracts.workload",
+    "bundled": "splitbrain.runner.catalog",
+    "fault": "splitbrain.nemesis.custom",
+    "kv_ops": "splitbrain.workloads.kv",
+    "option": "splitbrain.contracts.option",
+    "outcome": "splitbrain.systems.program",
+    "stand_in": "splitbrain.skeletons",
+}
 
 
 def __getattr__(name: str) -> Any:
     if name not in _HOMES:
         raise AttributeError(f"module 'splitbrain' has no attribute {name!r}")
-    return getattr(import_module(_HOMES[name]), name)
+    return getattr(__import__(_HOMES[name], fromlist=[name]), name)
+
+
+def __dir__() -> list[str]:
+    return sorted({*globals(), *__all__})
 
 
 # The rest of this file passes requests for missing modules and attributes to ``_compat``.

@@ -27,7 +27,7 @@ from collections import ChainMap, defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from functools import cached_property, partial, wraps
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any, Literal, TypeVar
 
 import msgspec
 
@@ -193,6 +193,30 @@ def builtin() -> Catalog:
 
 def _with_text(declared: Option | str) -> Option:
     return declared if isinstance(declared, Option) else Option(words=declared)
+
+
+def bundled(kind: Literal["workload", "checker", "model", "system"], name: str) -> Any:
+    """The class or function behind a bundled name, for plugins that build on it.
+
+    >>> bundled("workload", "register")(TestSpec(workload="register")).vocabulary
+    'kv'
+    >>> bundled("model", "fifo-queue")().functions
+    ('enqueue', 'dequeue')
+    """
+    from splitbrain.checkers.linearizable.objects import OBJECTS
+
+    catalog = builtin()
+    tables: dict[str, Mapping[str, Any]] = {
+        "workload": catalog.workloads,
+        "checker": catalog.checkers,
+        "model": OBJECTS,
+        "system": catalog.systems,
+    }
+    if kind not in tables:
+        raise UnknownName("kind of plugin", kind, tables)
+    if name not in tables[kind]:
+        raise UnknownName(kind, name, tables[kind])
+    return tables[kind][name]
 
 
 def builtin_options() -> Table[Option]:
