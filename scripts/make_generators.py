@@ -1,4 +1,4 @@
-"""Writes docs/generators.md from the docstrings of the generators: ``python docs/make_generators.py``.
+"""Writes docs/generators.md from the docstrings: ``python scripts/make_generators.py``.
 
 Every example on the page is one that the tests execute, and a test compares the page with what this
 makes of today's docstrings; so the page cannot say what the code does not do.
@@ -13,15 +13,16 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+from splitbrain import generators
 from splitbrain.env.random import Stream
-from splitbrain.harness import generator, validate
+from splitbrain.harness import validate
 
-PAGE = Path(__file__).with_name("generators.md")
+PAGE = Path(__file__).parents[1] / "docs" / "generators.md"
 
 INTRODUCTION = """\
 # Generators
 
-<!-- Made by `python docs/make_generators.py`; change the docstrings, not this page. -->
+<!-- Made by `python scripts/make_generators.py`; change the docstrings, not this page. -->
 
 A generator says which operation comes next, on which client, and when. It is an immutable value with
 two methods: `op(test, ctx)` gives the next operation and the generator that follows, PENDING, or None
@@ -105,7 +106,7 @@ def page() -> str:
     """The whole page."""
     parts = [INTRODUCTION, LIFTING]
     for title, names in GROUPS.items():
-        rows = [_row(name, getattr(generator, name)) for name in names.split()]
+        rows = [_row(name, getattr(generators, name)) for name in names.split()]
         parts.append(_table(f"## {title}\n", "combinator", rows))
     rows = [
         _row("what it gives", validate.check_offer),

@@ -1,4 +1,4 @@
-"""Writes the table of docs/hunting.md from a campaign: ``python docs/make_selftest.py DIRECTORY``."""
+"""Writes the selftest table of docs/hunting.md: ``python scripts/make_selftest.py DIRECTORY``."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ from splitbrain.contracts.settings import duration_words
 from splitbrain.results.hunts import Trial
 from splitbrain.results.text import plural
 
-PAGE = Path(__file__).with_name("hunting.md")
-_BEGIN, _END = "<!-- made by docs/make_selftest.py -->\n", "<!-- end -->\n"
+PAGE = Path(__file__).parents[1] / "docs" / "hunting.md"
+_BEGIN, _END = "<!-- made by scripts/make_selftest.py -->\n", "<!-- end -->\n"
 
 
 def table(trials: Iterable[Trial]) -> str:

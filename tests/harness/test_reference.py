@@ -9,31 +9,31 @@ from pathlib import Path
 
 import pytest
 
-from splitbrain.harness import generator
+from splitbrain import generators
 from splitbrain.runner.plugins import load_module
 
-DOCS = Path(__file__).parents[2] / "docs"
+SCRIPTS = Path(__file__).parents[2] / "scripts"
 
 
 @pytest.fixture(scope="module")
 def maker():
-    return load_module(DOCS / "make_generators.py")
+    return load_module(SCRIPTS / "make_generators.py")
 
 
 def test_the_page_is_the_one_that_the_docstrings_make(maker):
-    assert maker.PAGE.read_text() == maker.page(), "run: python docs/make_generators.py"
+    assert maker.PAGE.read_text() == maker.page(), "run: python scripts/make_generators.py"
 
 
 def test_every_public_name_is_on_the_page_with_an_example(maker):
     rows = dict(re.findall(r"^\| `(\w+)\(.*?\| (.*) \|$", maker.page(), re.MULTILINE))
-    types = {"Context", "Emit", "Generator", "PENDING"}
-    assert set(generator.__all__) - types <= set(rows)
+    types = {"Context", "Emit", "Generator", "PENDING", "Random"}
+    assert set(generators.__all__) - types <= set(rows)
     assert [name for name, row in rows.items() if "→" not in row] == []
 
 
 def test_every_name_that_jepsen_has_leads_to_one_of_ours(maker):
     our_names = {name for names in maker.JEPSEN.values() for name in names.split(", ")}
-    assert our_names - {"always on"} <= set(generator.__all__)
+    assert our_names - {"always on"} <= set(generators.__all__)
 
 
 def plain(code):
