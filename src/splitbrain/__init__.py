@@ -45,7 +45,7 @@ if TYPE_CHECKING:
     from splitbrain.systems.program import ProgramSystem, outcome
     from splitbrain.systems.sql.own import SqlSystem
     from splitbrain.systems.sql.table import Dialect
-    from splitbrain.systems.versioned import Versioned
+    from splitbrain.systems.sessions import Versioned
     from splitbrain.workloads.clients import KvClient
     from splitbrain.workloads.kv import kv_ops
 
@@ -132,7 +132,7 @@ _HOMES = {
     "Undecodable": "splitbrain.errors",
     "Undetermined": "splitbrain.errors",
     "Unsupported": "splitbrain.errors",
-    "Versioned": "splitbrain.systems.versioned",
+    "Versioned": "splitbrain.systems.sessions",
     "Workload": "splitbrain.contracts.workload",
     "bundled": "splitbrain.runner.catalog",
     "fault": "splitbrain.nemesis.custom",
