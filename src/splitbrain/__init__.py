@@ -43,9 +43,9 @@ if TYPE_CHECKING:
     from splitbrain.skeletons import stand_in
     from splitbrain.systems.endpoint_system import EndpointSystem
     from splitbrain.systems.program import ProgramSystem, outcome
+    from splitbrain.systems.sessions import Versioned
     from splitbrain.systems.sql.own import SqlSystem
     from splitbrain.systems.sql.table import Dialect
-    from splitbrain.systems.sessions import Versioned
     from splitbrain.workloads.clients import KvClient
     from splitbrain.workloads.kv import kv_ops
 
