@@ -16,7 +16,7 @@ from splitbrain.errors import Definite
 from splitbrain.history.history import History
 from splitbrain.runner import catalog as catalogs
 from splitbrain.runner.judge import judge_run
-from splitbrain.workloads.edge import edge
+from splitbrain.systems.minitikv.workloads.edge import edge
 from tests.runs import record_run
 
 CATALOG = catalogs.builtin()
