@@ -18,7 +18,7 @@ from splitbrain.runner.catalog import builtin, resolve
 from splitbrain.runner.memory_run import run_in_memory
 from splitbrain.runner.trial import run_trial
 from splitbrain.systems.minitikv.system import Minitikv
-from splitbrain.workloads.replicas import FinalComparison
+from splitbrain.systems.minitikv.workloads.replicas import FinalComparison
 
 CHECK = {"check": "replicas"}
 

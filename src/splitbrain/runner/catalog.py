@@ -397,7 +397,7 @@ def make_workload(spec: TestSpec, catalog: Catalog) -> Workload:
             "give the workload's own another name"
         )
     if "replicas" in RunOptions.of(spec).check:
-        from splitbrain.workloads.replicas import with_replicas
+        from splitbrain.systems.minitikv.workloads.replicas import with_replicas
 
         interval_s = float(spec.options.get("compare-every-s", 0.0))
         recovery = bool(spec.options.get("require-recovery", False))
