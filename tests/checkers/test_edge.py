@@ -8,11 +8,11 @@ import msgspec
 import pytest
 
 from splitbrain.checkers.budget import Budget
-from splitbrain.checkers.edge import EdgeChecker
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Result
 from splitbrain.env.random import Random, Stream
 from splitbrain.history.history import History
 from splitbrain.history.op import Op
+from splitbrain.systems.minitikv.checkers.edge import EdgeChecker
 
 MS = 1_000_000
 

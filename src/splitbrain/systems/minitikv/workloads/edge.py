@@ -19,7 +19,6 @@ from typing import Any, Final, Self
 
 import msgspec
 
-from splitbrain.checkers.edge import AGE, EdgeChecker
 from splitbrain.checkers.transactions.evidence import Footprint
 from splitbrain.cluster.edge.core import Answer, Batch
 from splitbrain.cluster.edge.deliver import Keys, deliver
@@ -38,6 +37,7 @@ from splitbrain.env.random import Stream
 from splitbrain.env.tasks import end_tasks, start_task
 from splitbrain.errors import Definite, HarnessError, Undecodable
 from splitbrain.history.op import Op
+from splitbrain.systems.minitikv.checkers.edge import AGE, EdgeChecker
 from splitbrain.workloads.clients import SessionClient, of_kind
 from splitbrain.workloads.keys import (
     ReadShare,
