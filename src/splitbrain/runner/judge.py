@@ -23,7 +23,6 @@ from splitbrain.checkers.function_filter import Except
 from splitbrain.checkers.invariants import NODE_INVARIANTS, InvariantChecker, breaks_invariants
 from splitbrain.checkers.lost_table import LOST_TABLE, LostTableChecker, misses_table
 from splitbrain.checkers.node_crash import NodeCrashChecker
-from splitbrain.checkers.replicas import REPLICAS
 from splitbrain.checkers.stats import StatsChecker
 from splitbrain.checkers.undecodable import UNDECODABLE, UndecodableChecker, undecodable
 from splitbrain.checkers.unhandled import UnhandledChecker
@@ -37,6 +36,7 @@ from splitbrain.nemesis.rotation import OVERLAPPING, required_faults
 from splitbrain.results.bands import left_out_counts
 from splitbrain.runner.catalog import Catalog, Parts
 from splitbrain.runner.limits import enforced
+from splitbrain.systems.minitikv.checkers.replicas import REPLICAS
 
 EXIT_CODES: dict[Verdict, int] = {"valid": 0, "invalid": 1, "unknown": 3}
 _WORST_FIRST = (1, 4, 2, 3, 0)

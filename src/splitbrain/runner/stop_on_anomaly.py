@@ -19,7 +19,6 @@ import msgspec
 from splitbrain.checkers.linearizable.checker import LinearizableChecker
 from splitbrain.checkers.linearizable.model import Model
 from splitbrain.checkers.linearizable.ongoing import OngoingCheck
-from splitbrain.checkers.replicas import REPLICAS
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.test import Recorder, Test
 from splitbrain.contracts.workload import Workload
@@ -28,6 +27,7 @@ from splitbrain.history.growing import GrowingFile
 from splitbrain.history.op import NEMESIS, Op
 from splitbrain.runner import catalog as catalogs
 from splitbrain.runner.pool import WorkerProcess, requests_of
+from splitbrain.systems.minitikv.checkers.replicas import REPLICAS
 
 _POLL_S: Final = 0.2
 

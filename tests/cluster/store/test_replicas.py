@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 
 from splitbrain.checkers.budget import Budget
-from splitbrain.checkers.replicas import ReplicaChecker, is_complete
 from splitbrain.checkers.result_contract import result_problems
 from splitbrain.cluster import messages as m
 from splitbrain.cluster.mvcc.codec import encode_key, versioned
@@ -13,6 +12,7 @@ from splitbrain.cluster.mvcc.records import WriteKind, WriteRecord, encode_recor
 from splitbrain.cluster.storage.columns import Column
 from splitbrain.history.history import History
 from splitbrain.history.op import Op
+from splitbrain.systems.minitikv.checkers.replicas import ReplicaChecker, is_complete
 
 from .world import compare, split
 

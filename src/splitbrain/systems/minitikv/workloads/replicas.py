@@ -7,7 +7,7 @@ With ``--option require-recovery=true`` every region must have recovered by then
 although a replica never catches up, or a change of members is never completed.  The comparison is
 repeated until all regions have, or the final phase is over.
 
-The system's sessions must have ``replicas()``, whose answer is as ``checkers.replicas`` has it; for
+The system's sessions must have ``replicas()``, whose answer is as ``systems.minitikv.checkers.replicas`` has it; for
 ``require-recovery`` it takes the argument True, to wait for recovery and to tell what is unfinished.
 """
 
@@ -19,12 +19,12 @@ from typing import Any, Literal, Protocol
 import msgspec
 
 from splitbrain.checkers.function_filter import Except
-from splitbrain.checkers.replicas import REPLICAS, ReplicaChecker, is_complete
 from splitbrain.contracts.generator import PENDING, Context, Emit, Generator, Pending
 from splitbrain.contracts.option import MOST, Option
 from splitbrain.contracts.workload import Client, Workload
 from splitbrain.harness.generator.lift import lift
 from splitbrain.history.op import Op
+from splitbrain.systems.minitikv.checkers.replicas import REPLICAS, ReplicaChecker, is_complete
 
 OPTIONS = {
     "compare-every-s": Option(
