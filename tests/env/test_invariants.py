@@ -3,7 +3,7 @@
 import msgspec
 import pytest
 
-from splitbrain.checkers.kind_order import PROTOCOL
+from splitbrain.checkers.kinds import PROTOCOL
 from splitbrain.cluster.mvcc import invariants as mvcc
 from splitbrain.cluster.pd import invariants as pd
 from splitbrain.cluster.pd.ids import IdAllocator

@@ -14,7 +14,7 @@ from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.compose import merge
 from splitbrain.checkers.isolation.checker import ListAppendChecker, RwRegisterChecker
 from splitbrain.checkers.isolation.levels import FORBIDS
-from splitbrain.checkers.kind_order import rank
+from splitbrain.checkers.kinds import rank
 from splitbrain.checkers.transactions.invariants import NAMES as INVARIANTS
 from splitbrain.checkers.verdict import Anomaly, Result
 from splitbrain.contracts.spec import TestSpec

@@ -20,7 +20,7 @@ from typing import Any
 
 from splitbrain.checkers.bands import Band, fault_bands, value_of
 from splitbrain.checkers.budget import Budget
-from splitbrain.checkers.kind_order import NODE_CRASH
+from splitbrain.checkers.kinds import NODE_CRASH
 from splitbrain.checkers.verdict import INVALID, VALID, Anomaly, Result
 from splitbrain.history.history import History
 from splitbrain.history.op import NEMESIS, Op

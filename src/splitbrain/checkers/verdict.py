@@ -18,7 +18,7 @@ from typing import Any, Literal, Protocol
 import msgspec
 
 from splitbrain.checkers.budget import Budget
-from splitbrain.checkers.kind_order import NODE_CRASH, rank
+from splitbrain.checkers.kinds import NODE_CRASH, rank
 from splitbrain.checkers.time_text import shorten_times
 from splitbrain.history.history import History
 

@@ -26,7 +26,7 @@ from typing import Any, Final
 
 import msgspec
 
-from splitbrain.checkers.kind_order import NODE_CRASH
+from splitbrain.checkers.kinds import NODE_CRASH
 from splitbrain.checkers.result_text import key_prefix
 from splitbrain.checkers.time_text import exact, shorten_times
 from splitbrain.checkers.verdict import Anomaly, Result

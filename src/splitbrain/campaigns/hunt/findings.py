@@ -14,7 +14,7 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.checkers.kind_order import NODE_CRASH
+from splitbrain.checkers.kinds import NODE_CRASH
 from splitbrain.checkers.verdict import Result
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.history.history import History

@@ -13,7 +13,7 @@ from typing import Final
 
 import msgspec
 
-from splitbrain.checkers.kind_order import PROTOCOL
+from splitbrain.checkers.kinds import PROTOCOL
 
 
 class Advice(msgspec.Struct, frozen=True):
