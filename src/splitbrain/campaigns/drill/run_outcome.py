@@ -14,7 +14,7 @@ import msgspec
 
 from splitbrain.campaigns.drill.matrix import Scenario
 from splitbrain.campaigns.drill.verdicts import figures_of, shortfalls
-from splitbrain.checkers.renamed_kinds import matches_expected
+from splitbrain.checkers.kinds import matches_expected
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import CannotError, RequestError, SplitbrainError, tell_unforeseen
 from splitbrain.results.drill.record import RunRecord

@@ -19,7 +19,7 @@ from typing import Any
 
 from splitbrain.campaigns.drill.form import ACCEPT_KEYS, Accept
 from splitbrain.campaigns.drill.matrix import Scenario
-from splitbrain.checkers.renamed_kinds import matches_expected
+from splitbrain.checkers.kinds import matches_expected
 from splitbrain.checkers.verdict import Result
 from splitbrain.results.drill.record import (
     STATUSES,
