@@ -3,7 +3,9 @@
 import msgspec
 import pytest
 
-from splitbrain.checkers.kinds import PROTOCOL
+from splitbrain.checkers.compose import merge
+from splitbrain.checkers.kinds import NODE_INVARIANTS, is_ranked
+from splitbrain.checkers.verdict import Anomaly, Result
 from splitbrain.cluster.mvcc import invariants as mvcc
 from splitbrain.cluster.pd import invariants as pd
 from splitbrain.cluster.pd.ids import IdAllocator
@@ -16,6 +18,8 @@ from splitbrain.cluster.store.store import Store
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.env.invariants import Agreement, Condition, Frontier, Privilege, Succession
 from splitbrain.env.places import Visits, watch
+from splitbrain.results.anomalies import findings
+from splitbrain.results.report.advice import advice_for
 from splitbrain.runner import catalog as catalogs
 from splitbrain.runner.memory_run import run_in_memory
 
@@ -363,4 +367,32 @@ def test_reports_know_every_invariant_of_minitikv():
         declared += vars(groups).values()
     invariants = Agreement, Condition, Frontier, Privilege, Succession
     kinds = {value.name for value in declared if isinstance(value, invariants)}
-    assert kinds == {*PROTOCOL, "timestamp-order"}
+    assert len(kinds) > 60
+    assert {kind for kind in kinds if is_ranked(kind)} == {"timestamp-order"}
+    assert all(advice_for(kind, NODE_INVARIANTS) for kind in kinds - {"timestamp-order"})
+
+
+def test_broken_invariants_are_listed_after_what_clients_observed():
+    def invalid(*kinds):
+        anomalies = tuple(Anomaly(kind=kind, explanation=kind) for kind in kinds)
+        return Result(verdict="invalid", summary="", anomalies=anomalies)
+
+    result = merge(
+        {
+            NODE_INVARIANTS: invalid("two-leaders", "timestamp-order"),
+            "other": invalid("unhandled-error", "wrong-total", "of-a-plugin"),
+        }
+    )
+    expected = [
+        "timestamp-order",
+        "of-a-plugin",
+        "wrong-total",
+        "two-leaders",
+        "unhandled-error",
+    ]
+    for anomalies in (
+        result.anomalies,
+        result.evidence,
+        [each.anomaly for each in findings(result)],
+    ):
+        assert [anomaly.kind for anomaly in anomalies] == expected

@@ -12,7 +12,7 @@ import msgspec
 import pytest
 from click.testing import CliRunner
 
-from splitbrain.checkers.invariants import NODE_INVARIANTS
+from splitbrain.checkers.kinds import NODE_INVARIANTS
 from splitbrain.cli import main
 from splitbrain.commands.listing import bug_command
 from splitbrain.contracts.spec import TestSpec

@@ -336,7 +336,7 @@ def test_no_kind_is_forgotten() -> None:
     kind_pattern = re.compile(
         r"""(?:anomaly|_bad|_find|Finding)\(\s*"([\w-]+)"|[( ]kind="([\w-]+)",? exp"""
     )
-    for file in (ROOT / "src/splitbrain/checkers").rglob("*.py"):
+    for file in (ROOT / "src/splitbrain").glob("**/checkers/**/*.py"):
         kinds |= {name or quoted for name, quoted in kind_pattern.findall(file.read_text())}
     kinds |= set(INVARIANTS.values())
     assert len(kinds) > 60

@@ -95,7 +95,7 @@ def merge(results: Mapping[str, Result]) -> Result:
     if not worst_parts:
         return Result(verdict=VALID, summary="nothing to check")
     anomalies = sort_anomalies(
-        anomaly for result in results.values() for anomaly in result.anomalies
+        (anomaly for result in results.values() for anomaly in result.anomalies), results
     )
     leading_anomaly = anomalies[0] if anomalies else None
     decider = next(

@@ -61,7 +61,7 @@ class Expectation(msgspec.Struct, frozen=True, kw_only=True):
         answers: error codes of ``fail`` that count as answers, not as refusals.
         faults: the requested fault packages.
         required: those that must each be proven effective; None: all.
-        awaited: faults that request an action of the system, such as a merge of regions, which may
+        awaited: faults that request an action of the system, such as a leader transfer, which may
             happen only after the end of the run.
         scheduled: the faults of a schedule.  A schedule may have no time for proofs, so these must
             come, and no observation may show that they had no effect.

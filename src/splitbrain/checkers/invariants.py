@@ -16,8 +16,6 @@ from splitbrain.history.history import History
 from splitbrain.history.op import NEMESIS, Op
 
 BROKEN: Final = "invariant-broken"
-NODE_INVARIANTS: Final = "node-invariants"
-"""The checker's name; ``invariants`` is that of the one for the stored records of transactions."""
 
 
 class InvariantChecker:

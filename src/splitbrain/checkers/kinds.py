@@ -1,4 +1,4 @@
-"""Ranks the kinds of anomalies: the kind that is nearest to the bug comes first.
+"""The kinds of anomalies: their ranks, with the kind nearest to the bug first, and their old names.
 
 One bug of a system causes anomalies of many kinds.  A transaction that was committed in part makes
 reads fractured, sums wrong and orders cyclic.  So the kinds are grouped: each group may cause those
@@ -16,27 +16,15 @@ from collections.abc import Collection, Mapping
 from typing import Final
 
 NODE_CRASH: Final = "node-crash"
-_PLUGIN_KINDS: Final = "any kind of a plug-in"
-PROTOCOL: Final = (
-    "changed-commit-timestamp", "collected-read", "denied-write", "different-disk", "different-entries",
-    "different-members", "different-pd-disk", "different-pd-entries", "different-pd-states",
-    "different-regions", "different-results", "different-states", "early-collection", "early-pd-vote",
-    "early-vote", "false-acknowledgement", "false-pd-acknowledgement", "forgotten-pd-promise",
-    "forgotten-promise", "incomplete-leader", "incomplete-pd-leader", "late-commit", "lease-overrun",
-    "lost-entries", "lost-pd-entries", "missed-commit", "missed-conflict", "missing-value",
-    "old-pd-term-commit", "old-region-version", "old-term-commit", "outdated-bound",
-    "outdated-read", "outdated-region", "overlapping-changes", "overlapping-pd-changes",
-    "passed-commit", "read-below-write", "read-while-merging", "repeated-id",
-    "stolen-lock", "timestamp-beyond-bound", "two-leaders",
-    "two-leases", "two-outcomes", "two-pd-leaders", "two-pd-leases", "two-pd-votes", "two-votes",
-    "unacknowledged-entries", "unacknowledged-pd-entries", "uncommitted-entries",
-    "uncommitted-pd-entries", "unconfirmed-leader", "unconfirmed-pd-leader", "undecided-resolution",
-    "unelected-leader", "unelected-pd-leader", "unknown-reads", "unsafe-commit",
-    "unsafe-commit-timestamp", "unsafe-lease", "unsafe-pass", "unsafe-pd-commit", "unsafe-pd-lease",
-    "unsafe-timestamp", "unstored-commit", "unstored-pd-commit", "vote-for-old-log",
-    "vote-for-old-pd-log", "wrong-answer", "wrong-entry-term",
-)  # fmt: skip
-"""Violations that minitikv's nodes detect themselves in simulation."""
+NODE_INVARIANTS: Final = "node-invariants"
+"""The checker that reports the invariants which a simulated system declares and checks itself."""
+REPLICAS: Final = "replicas"
+"""The operation that ``--check replicas`` adds to a workload, and its checker."""
+NOT_RECOVERED: Final = "not-recovered"
+"""The reason of that checker's unknown verdict if some replicas did not recover."""
+
+_PLUGIN_KINDS: Final = "any kind of a plugin"
+_INVARIANT_KINDS: Final = "any other kind of node-invariants"
 
 _ORDER: Final[tuple[tuple[str, ...], ...]] = (
     # Timestamps were given twice, or out of order.  Every commit is built on them.
@@ -92,7 +80,7 @@ _ORDER: Final[tuple[tuple[str, ...], ...]] = (
     # Sums are wrong after any bug, and do not show which it was.
     ("wrong-total", "negative-balance", "wrong-accounts", "wrong-sum", "impossible-sum"),
     # Nodes contradict each other.  Anomalies that clients saw come first.
-    PROTOCOL,
+    (_INVARIANT_KINDS,),
     # These break no promise about data.  But the first crash is listed next to the leading anomaly,
     # which it may have caused: see ``verdict.sort_anomalies``.
     (NODE_CRASH, "unhandled-error"),
@@ -101,13 +89,21 @@ _ORDER: Final[tuple[tuple[str, ...], ...]] = (
 _RANKS: Final = {kind: position for position, kinds in enumerate(_ORDER) for kind in kinds}
 
 
-def rank(kind: str) -> int:
+def rank(kind: str, invariants: Collection[str] = ()) -> int:
     """The position of a kind's group; 0 is nearest to the bug.
 
-    The suffixes ``-process`` and ``-realtime``, by which order a cycle is closed, make no difference.
+    ``invariants`` are the kinds that the checker ``node-invariants`` reported.  The suffixes
+    ``-process`` and ``-realtime``, which name the order that closes a cycle, make no difference.
     """
     base_kind = str(kind).removesuffix("-process").removesuffix("-realtime")
-    return _RANKS.get(base_kind, _RANKS[_PLUGIN_KINDS])
+    return _RANKS.get(
+        base_kind, _RANKS[_INVARIANT_KINDS if kind in invariants else _PLUGIN_KINDS]
+    )
+
+
+def is_ranked(kind: str) -> bool:
+    """Whether a kind has a rank of its own, unlike the kinds that plugins and systems declare."""
+    return kind in _RANKS
 
 
 _NEW_KINDS: Final[Mapping[str, frozenset[str]]] = {
@@ -122,10 +118,16 @@ _NEW_KINDS: Final[Mapping[str, frozenset[str]]] = {
     "commit-order": frozenset({"duplicate-commit-ts", "lost-update", "write-overlap"}),
     "commit-not-durable": frozenset({"lost-write", "half-transaction"}),
 }
-"""For an old name, the current kinds that it also covered."""
+"""For an old name, which drill files may still use, the current kinds that it also covered."""
 
 
 def matches_expected(expected: Collection[str], observed: Collection[str]) -> bool:
-    """Whether an observed kind is among the expected ones, by its current or its old name."""
+    """Whether an observed kind is among the expected ones, by its current or its old name.
+
+    >>> matches_expected(["phantom-read"], ["garbage-read"])
+    True
+    >>> matches_expected(["stale-read"], ["lost-write"])
+    False
+    """
     kinds = set(expected).union(*(_NEW_KINDS.get(kind, ()) for kind in expected))
     return not kinds.isdisjoint(observed)

@@ -18,7 +18,7 @@ from typing import Any, Literal, Protocol
 import msgspec
 
 from splitbrain.checkers.budget import Budget
-from splitbrain.checkers.kinds import NODE_CRASH, rank
+from splitbrain.checkers.kinds import NODE_CRASH, NODE_INVARIANTS, rank
 from splitbrain.checkers.time_text import shorten_times
 from splitbrain.history.history import History
 
@@ -57,10 +57,13 @@ class Anomaly(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         return op if isinstance(op, int) else None
 
 
-def sort_anomalies(anomalies: Iterable[Anomaly]) -> tuple[Anomaly, ...]:
-    """Sorted by the ranks of their kinds (see ``kind_order``), then by when they became visible.
+def sort_anomalies(
+    anomalies: Iterable[Anomaly], parts: Mapping[str, Result] = {}
+) -> tuple[Anomaly, ...]:
+    """Sorted by the ranks of their kinds (see ``kinds``), then by when they became visible.
 
-    The first crash of a node comes second, next to the anomaly that it may have caused.
+    The first crash of a node comes second, next to the anomaly that it may have caused.  ``parts``
+    are the results, by checker, that the anomalies come from.
 
     >>> kinds = ["wrong-total", "node-crash", "lost-write", "stale-read"]
     >>> anomalies = [Anomaly(kind=kind, explanation="") for kind in kinds]
@@ -72,7 +75,11 @@ def sort_anomalies(anomalies: Iterable[Anomaly]) -> tuple[Anomaly, ...]:
         events = (anomaly.blamed, *reversed(anomaly.ops))
         return next((event for event in events if isinstance(event, int)), sys.maxsize)
 
-    ordered = sorted(anomalies, key=lambda anomaly: (rank(anomaly.kind), detected_at(anomaly)))
+    broken = parts[NODE_INVARIANTS].anomalies if NODE_INVARIANTS in parts else ()
+    invariants = {anomaly.kind for anomaly in broken}
+    ordered = sorted(
+        anomalies, key=lambda anomaly: (rank(anomaly.kind, invariants), detected_at(anomaly))
+    )
     crashes = (
         position for position, anomaly in enumerate(ordered) if anomaly.kind == NODE_CRASH
     )
@@ -117,7 +124,8 @@ class Result(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         return sort_anomalies(
             (anomaly for part in parts for anomaly in part.evidence)
             if parts
-            else self.anomalies
+            else self.anomalies,
+            self.checkers,
         )
 
 

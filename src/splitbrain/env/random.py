@@ -3,7 +3,7 @@
 A stream depends only on the seed and its own name.  So a new consumer, or one fault less, does not
 change the numbers of others.
 
-    >>> Random(7).stream("raft", "n1").random() == Random(7).stream("raft", "n1").random()
+    >>> Random(7).stream("disk", "n1").random() == Random(7).stream("disk", "n1").random()
     True
     >>> Random(7).fraction("link", "n1", "n2", 12) == Random(7).fraction("link", "n1", "n2", 13)
     False

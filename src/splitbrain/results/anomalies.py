@@ -37,7 +37,9 @@ def findings(result: Result) -> tuple[Finding, ...]:
             identity = (anomaly.kind, anomaly.explanation, tuple(anomaly.ops))
             by_identity.setdefault(identity, Finding(name, anomaly))
     checkers = {id(finding.anomaly): finding.checker for finding in by_identity.values()}
-    ordered = sort_anomalies(finding.anomaly for finding in by_identity.values())
+    ordered = sort_anomalies(
+        (finding.anomaly for finding in by_identity.values()), result.checkers
+    )
     return tuple(Finding(checkers[id(anomaly)], anomaly) for anomaly in ordered)
 
 

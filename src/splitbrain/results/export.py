@@ -26,6 +26,7 @@ from typing import Any, Final, TextIO
 
 import msgspec
 
+from splitbrain.checkers.kinds import REPLICAS
 from splitbrain.env.nesting import NestedTooDeeply, check_json_depth
 from splitbrain.errors import HostError, RequestError, UnknownName
 from splitbrain.history import formats
@@ -36,7 +37,6 @@ from splitbrain.history.jepsen_store import find_test, latest_test
 from splitbrain.history.jsonl import encode_op
 from splitbrain.history.op import NEMESIS, Op
 from splitbrain.results.runs import is_run, read_spec
-from splitbrain.systems.minitikv.checkers.replicas import REPLICAS
 
 FORMATS: Final = ("edn", "jsonl")
 _BATCH: Final = 4096

@@ -14,13 +14,13 @@ from typing import Any, Final
 
 import msgspec
 
+from splitbrain.checkers.kinds import REPLICAS
 from splitbrain.checkers.phases import phase_marks
 from splitbrain.checkers.verdict import Result
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import System, with_defaults
 from splitbrain.contracts.topology import site_of
 from splitbrain.history.history import History
-from splitbrain.systems.minitikv.checkers.replicas import REPLICAS
 
 SHARD_FIELD: Final = "region"
 """The JSON key of a shard's number, in events and in ``result.json``."""

@@ -396,12 +396,10 @@ def make_workload(spec: TestSpec, catalog: Catalog) -> Workload:
             f"workload {spec.workload!r}: a checker named {reserved_names[0]!r} judges every run; "
             "give the workload's own another name"
         )
-    if "replicas" in RunOptions.of(spec).check:
-        from splitbrain.systems.minitikv.workloads.replicas import with_replicas
-
-        interval_s = float(spec.options.get("compare-every-s", 0.0))
-        recovery = bool(spec.options.get("require-recovery", False))
-        return with_replicas(workload, interval_s, recovery=recovery)
+    checks = Table[Factory]("CHECKS", "workloads")
+    for check in dict.fromkeys(RunOptions.of(spec).check):
+        if check != NO_CHECK and check in checks:
+            workload = checks[check](workload, spec)
     return workload
 
 

@@ -20,7 +20,8 @@ from splitbrain.checkers.compose import compose
 from splitbrain.checkers.durability.checker import DURABILITY
 from splitbrain.checkers.earned import Earned, Expectation
 from splitbrain.checkers.function_filter import Except
-from splitbrain.checkers.invariants import NODE_INVARIANTS, InvariantChecker, breaks_invariants
+from splitbrain.checkers.invariants import InvariantChecker, breaks_invariants
+from splitbrain.checkers.kinds import NODE_INVARIANTS, REPLICAS
 from splitbrain.checkers.lost_table import LOST_TABLE, LostTableChecker, misses_table
 from splitbrain.checkers.node_crash import NodeCrashChecker
 from splitbrain.checkers.stats import StatsChecker
@@ -36,7 +37,6 @@ from splitbrain.nemesis.rotation import OVERLAPPING, required_faults
 from splitbrain.results.bands import left_out_counts
 from splitbrain.runner.catalog import Catalog, Parts
 from splitbrain.runner.limits import enforced
-from splitbrain.systems.minitikv.checkers.replicas import REPLICAS
 
 EXIT_CODES: dict[Verdict, int] = {"valid": 0, "invalid": 1, "unknown": 3}
 _WORST_FIRST = (1, 4, 2, 3, 0)

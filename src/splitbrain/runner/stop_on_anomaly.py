@@ -16,6 +16,7 @@ from typing import Any, Final
 
 import msgspec
 
+from splitbrain.checkers.kinds import REPLICAS
 from splitbrain.checkers.linearizable.checker import LinearizableChecker
 from splitbrain.checkers.linearizable.model import Model
 from splitbrain.checkers.linearizable.ongoing import OngoingCheck
@@ -27,7 +28,6 @@ from splitbrain.history.growing import GrowingFile
 from splitbrain.history.op import NEMESIS, Op
 from splitbrain.runner import catalog as catalogs
 from splitbrain.runner.pool import WorkerProcess, requests_of
-from splitbrain.systems.minitikv.checkers.replicas import REPLICAS
 
 _POLL_S: Final = 0.2
 

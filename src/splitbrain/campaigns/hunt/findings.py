@@ -14,13 +14,12 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.checkers.kinds import NODE_CRASH
+from splitbrain.checkers.kinds import NODE_CRASH, NOT_RECOVERED, REPLICAS
 from splitbrain.checkers.verdict import Result
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.history.history import History
 from splitbrain.results.anomalies import findings
 from splitbrain.results.hunts import Cause, Finding
-from splitbrain.systems.minitikv.checkers.replicas import NOT_RECOVERED, REPLICAS
 
 HARNESS = "harness"
 """Stands for the checker if the run itself broke."""

@@ -13,7 +13,7 @@ from typing import Final
 
 import msgspec
 
-from splitbrain.checkers.kinds import PROTOCOL
+from splitbrain.checkers.kinds import NODE_INVARIANTS, is_ranked
 
 
 class Advice(msgspec.Struct, frozen=True):
@@ -66,7 +66,6 @@ _PROTOCOL: Final = Advice(
     "majority, before it answers; what a restart or a change of members makes it forget",
 )
 _ADVICE: Final[Mapping[str, Advice]] = {
-    **dict.fromkeys(PROTOCOL, _PROTOCOL),
     "stale-read": _STALE,
     "stale": _STALE,
     "stale-beyond-bound": _STALE,
@@ -186,7 +185,8 @@ _ADVICE: Final[Mapping[str, Advice]] = {
 }
 
 
-def advice_for(kind: str) -> Advice | None:
+def advice_for(kind: str, checker: str = "") -> Advice | None:
     if kind.startswith(("G-", "G2-")) and kind.endswith(("-process", "-realtime")):
         return _STALE  # a cycle that only the order of sessions or real time closes
-    return _ADVICE.get(kind)
+    is_invariant = checker == NODE_INVARIANTS and not is_ranked(kind)
+    return _ADVICE.get(kind, _PROTOCOL if is_invariant else None)

@@ -311,7 +311,7 @@ def _card(number: int, checker: str, case: _Case, page: Page, limits: CardLimits
         messages=messages,
         more_messages=more_messages,
         answers=_answers(data.get("answers"), limits),
-        advice=advice_for(anomaly.kind),
+        advice=advice_for(anomaly.kind, checker),
         node=None if node is None else cut(node, NAME_MAX),
         log=tuple(cut(str(line), _LINE_MAX) for line in log[-40:]),
         extra=tuple(

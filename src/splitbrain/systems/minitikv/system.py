@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from splitbrain.checkers.kinds import REPLICAS
 from splitbrain.cluster.config import StoreConfig
 from splitbrain.cluster.pd.config import PdConfig
 from splitbrain.cluster.places import PLACES
@@ -20,7 +21,6 @@ from splitbrain.env import Pacer
 from splitbrain.env.random import Random
 from splitbrain.errors import RequestError
 from splitbrain.history.history import History
-from splitbrain.systems.minitikv.checkers.replicas import REPLICAS
 from splitbrain.systems.minitikv.knobs import drawn_knobs, drawn_options, world_options
 from splitbrain.systems.minitikv.node_roles import (
     MEMBERS,

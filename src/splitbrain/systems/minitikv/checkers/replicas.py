@@ -19,16 +19,13 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 from splitbrain.checkers.budget import Budget
+from splitbrain.checkers.kinds import NOT_RECOVERED, REPLICAS
 from splitbrain.checkers.result_text import anomaly, result, unknown
 from splitbrain.checkers.verdict import Anomaly, Result
 from splitbrain.history.history import History
 from splitbrain.history.op import Op
 
-REPLICAS: Final = "replicas"
-"""The operation."""
 DIVERGENCE: Final = "replica-divergence"
-NOT_RECOVERED: Final = "not-recovered"
-"""The reason where a region did not recover."""
 KEYS_SHOWN: Final = 5
 
 

@@ -7,8 +7,8 @@ With ``--option require-recovery=true`` every region must have recovered by then
 although a replica never catches up, or a change of members is never completed.  The comparison is
 repeated until all regions have, or the final phase is over.
 
-The system's sessions must have ``replicas()``, whose answer is as ``systems.minitikv.checkers.replicas`` has it; for
-``require-recovery`` it takes the argument True, to wait for recovery and to tell what is unfinished.
+The system's sessions must have a method ``replicas()``, which returns what ``ReplicaChecker`` reads.
+With ``require-recovery`` it is called with True, waits for recovery, and reports what is unfinished.
 """
 
 from __future__ import annotations
@@ -19,26 +19,14 @@ from typing import Any, Literal, Protocol
 import msgspec
 
 from splitbrain.checkers.function_filter import Except
+from splitbrain.checkers.kinds import REPLICAS
 from splitbrain.contracts.generator import PENDING, Context, Emit, Generator, Pending
-from splitbrain.contracts.option import MOST, Option
+from splitbrain.contracts.shared_options import RunOptions
+from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.workload import Client, Workload
 from splitbrain.harness.generator.lift import lift
 from splitbrain.history.op import Op
-from splitbrain.systems.minitikv.checkers.replicas import REPLICAS, ReplicaChecker, is_complete
-
-OPTIONS = {
-    "compare-every-s": Option(
-        words="check=replicas: seconds from one comparison to the next during the test; 0: only at "
-        "its end",
-        default=0.0,
-        between=(0.0, MOST),
-    ),
-    "require-recovery": Option(
-        words="check=replicas: in the end every region has all of its replicas again, and no "
-        "change of its members is half done; and each client has answered or given up",
-        default=False,
-    ),
-}
+from splitbrain.systems.minitikv.checkers.replicas import ReplicaChecker, is_complete
 
 
 class ComparableSession(Protocol):
@@ -62,8 +50,8 @@ def with_replicas(
     The workload's own checkers do not see that operation.
 
     Args:
-        workload: any.
-        every_s: between two such operations during the test; 0: none.
+        workload: the workload to extend.
+        every_s: seconds between two such operations during the test; 0: none.
         recovery: the last comparison waits until the regions have recovered.
     """
     generator = workload.generator
@@ -80,6 +68,14 @@ def with_replicas(
         client=lambda opener: _Client(workload.client(opener), opener),
         checkers={**checkers, REPLICAS: ReplicaChecker()},
     )
+
+
+def _with_requested_comparisons(workload: Workload, spec: TestSpec) -> Workload:
+    options = RunOptions.of(spec)
+    return with_replicas(workload, options.compare_every_s, recovery=options.require_recovery)
+
+
+CHECKS = {REPLICAS: _with_requested_comparisons}
 
 
 def _compare(ctx: Context, process: int, *, recovery: bool = False) -> Op:
