@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 from click.testing import CliRunner
 
-from splitbrain.checkers.phases import phase_marks
+from splitbrain.checkers.bands import phase_marks
 from splitbrain.cli import main
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.harness.driver import MemoryRecorder

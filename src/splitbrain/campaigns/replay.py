@@ -14,7 +14,7 @@ from pathlib import Path
 
 import splitbrain
 from splitbrain.campaigns.shrink.spec import repeated_spec
-from splitbrain.checkers.phases import phase_marks
+from splitbrain.checkers.bands import phase_marks
 from splitbrain.errors import RequestError
 from splitbrain.history.history import History
 from splitbrain.history.jsonl import encode_op

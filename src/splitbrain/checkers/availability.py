@@ -34,9 +34,8 @@ from typing import Any, Final
 import numpy as np
 import numpy.typing as npt
 
-from splitbrain.checkers.bands import Band, fault_bands
+from splitbrain.checkers.bands import Band, fault_bands, phase_marks
 from splitbrain.checkers.budget import Budget
-from splitbrain.checkers.phases import phase_marks
 from splitbrain.checkers.verdict import VALID, Result
 from splitbrain.history.history import History
 from splitbrain.history.op import NEMESIS

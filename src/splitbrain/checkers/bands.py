@@ -223,3 +223,14 @@ def inside(spans: Sequence[tuple[int, int]], begin_ns: int, end_ns: int) -> bool
     """True if [begin_ns, end_ns] touches one of the disjoint, ascending spans."""
     i = bisect_right(spans, (end_ns, 1 << 62))
     return i > 0 and spans[i - 1][1] >= begin_ns
+
+
+def phase_marks(history: History) -> Mapping[str, int]:
+    """When each phase first began, in ns; history files of other tools have no phases."""
+    marks: dict[str, int] = {}
+    for op in history:
+        if op.process == NEMESIS and op.f == "phase":
+            name = value_of(op).get("phase")
+            if isinstance(name, str):
+                marks.setdefault(name, op.time_ns)
+    return marks

@@ -29,9 +29,8 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.checkers.bands import fault_bands
+from splitbrain.checkers.bands import fault_bands, phase_marks
 from splitbrain.checkers.budget import Budget
-from splitbrain.checkers.phases import phase_marks
 from splitbrain.checkers.result_text import (
     LISTED_MAX,
     anomaly,

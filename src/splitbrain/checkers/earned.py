@@ -33,13 +33,13 @@ from splitbrain.checkers.bands import (
     inside,
     merge,
     observations,
+    phase_marks,
     reaches_no_majority,
     value_of,
 )
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.node_crash import fatal_line
 from splitbrain.checkers.pauses import Pause, disproved_pauses
-from splitbrain.checkers.phases import phase_marks
 from splitbrain.checkers.time_text import shorten_times, when
 from splitbrain.checkers.unhandled import MISTAKE
 from splitbrain.checkers.verdict import UNKNOWN, VALID, Result

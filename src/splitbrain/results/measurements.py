@@ -19,8 +19,7 @@ import msgspec
 import numpy as np
 import numpy.typing as npt
 
-from splitbrain.checkers.bands import fault_bands, merge
-from splitbrain.checkers.phases import phase_marks
+from splitbrain.checkers.bands import fault_bands, merge, phase_marks
 from splitbrain.history.history import History
 
 Ints = npt.NDArray[np.int64]

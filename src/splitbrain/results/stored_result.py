@@ -14,8 +14,8 @@ from typing import Any, Final
 
 import msgspec
 
+from splitbrain.checkers.bands import phase_marks
 from splitbrain.checkers.kinds import REPLICAS
-from splitbrain.checkers.phases import phase_marks
 from splitbrain.checkers.verdict import Result
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import System, with_defaults

@@ -19,8 +19,7 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.checkers.bands import fault_bands, overlap
-from splitbrain.checkers.phases import phase_marks
+from splitbrain.checkers.bands import fault_bands, overlap, phase_marks
 from splitbrain.checkers.verdict import INVALID, Result, Verdict
 from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.contracts.spec import TestSpec

@@ -22,7 +22,7 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.checkers.phases import phase_marks
+from splitbrain.checkers.bands import phase_marks
 from splitbrain.contracts.spec import ScriptedOperation
 from splitbrain.contracts.workload import Workload
 from splitbrain.env.nesting import limit_depth, refuse_deep_nesting

@@ -21,8 +21,8 @@ from typing import Final
 
 import msgspec
 
+from splitbrain.checkers.bands import phase_marks
 from splitbrain.checkers.budget import BudgetExhausted
-from splitbrain.checkers.phases import phase_marks
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Result, worst
 from splitbrain.contracts.spec import ScheduledFault
 from splitbrain.results.anomalies import failing_operation, findings, pick

@@ -32,7 +32,7 @@ from splitbrain.campaigns.shrink.spec import (
     with_small_numbers,
     without_node,
 )
-from splitbrain.checkers.phases import phase_marks
+from splitbrain.checkers.bands import phase_marks
 from splitbrain.checkers.verdict import INVALID
 from splitbrain.contracts.spec import ScriptedOperation, TestSpec
 from splitbrain.errors import CannotError, SplitbrainError

@@ -11,7 +11,7 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.checkers.phases import phase_marks
+from splitbrain.checkers.bands import phase_marks
 from splitbrain.contracts.option import words_of
 from splitbrain.contracts.spec import Scalar, ScheduledFault, ScriptedOperation, TestSpec
 from splitbrain.history.history import History

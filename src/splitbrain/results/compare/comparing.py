@@ -8,7 +8,7 @@ from typing import Any, Final
 import msgspec
 import numpy as np
 
-from splitbrain.checkers.phases import phase_marks
+from splitbrain.checkers.bands import phase_marks
 from splitbrain.checkers.verdict import Anomaly
 from splitbrain.results.anomalies import findings
 from splitbrain.results.bands import Application, bands_of
