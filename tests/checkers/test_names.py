@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 
 from splitbrain.checkers.budget import Budget
+from splitbrain.checkers.compose import result_problems
 from splitbrain.checkers.linearizable.checker import LinearizableChecker
 from splitbrain.checkers.queue import QueueChecker
-from splitbrain.checkers.result_contract import result_problems
 from splitbrain.checkers.set_full import SetFullChecker
 from splitbrain.checkers.staleness import StalenessChecker
 from splitbrain.checkers.transactions.evidence import Dump, Footprint, Part, Step, WriteRecord

@@ -8,7 +8,7 @@ import msgspec
 import pytest
 
 from splitbrain.checkers.budget import Budget
-from splitbrain.checkers.result_contract import result_problems
+from splitbrain.checkers.compose import result_problems
 from splitbrain.checkers.transactions.evidence import (
     Dump,
     Footprint,

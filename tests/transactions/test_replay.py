@@ -7,7 +7,7 @@ from collections import Counter
 import pytest
 
 from splitbrain.checkers.budget import Budget
-from splitbrain.checkers.result_contract import result_problems
+from splitbrain.checkers.compose import result_problems
 from splitbrain.checkers.transactions.evidence import dumps_of
 from splitbrain.checkers.transactions.order import late_starts, overlaps, overtaken
 from splitbrain.checkers.transactions.reads import judge_reads

@@ -7,8 +7,7 @@ from typing import Any
 import pytest
 
 from splitbrain.checkers.budget import Budget
-from splitbrain.checkers.compose import compose
-from splitbrain.checkers.result_contract import result_problems
+from splitbrain.checkers.compose import compose, result_problems
 from splitbrain.checkers.verdict import INVALID, VALID, Result
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.workload import Workload

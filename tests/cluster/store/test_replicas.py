@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from splitbrain.checkers.budget import Budget
-from splitbrain.checkers.result_contract import result_problems
+from splitbrain.checkers.compose import result_problems
 from splitbrain.cluster import messages as m
 from splitbrain.cluster.mvcc.codec import encode_key, versioned
 from splitbrain.cluster.mvcc.records import WriteKind, WriteRecord, encode_record
