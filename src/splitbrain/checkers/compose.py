@@ -34,6 +34,7 @@ from splitbrain.checkers.verdict import (
 )
 from splitbrain.errors import HarnessError, RequestError, mistake_in, whose
 from splitbrain.history.history import History
+from splitbrain.history.op import NEMESIS, Op
 from splitbrain.history.writable import unwritable
 
 _SHOWN_MAX = 200
@@ -190,3 +191,25 @@ def _check_safely(
         return unknown(
             "checker-crashed", f"checker {name} crashed: {mistake}", stats={"traceback": trace}
         )
+
+
+class Only:
+    """Passes on the client events of some functions, and all events of the nemesis."""
+
+    def __init__(self, checker: Checker, *functions: str) -> None:
+        self.inner = checker
+        self.greedy = getattr(checker, "greedy", False)
+        self._functions = frozenset(functions)
+
+    def check(self, history: History, options: Mapping[str, Any], budget: Budget) -> Result:
+        return self.inner.check(history.filter(self._includes), options, budget)
+
+    def _includes(self, op: Op) -> bool:
+        return op.process == NEMESIS or op.f in self._functions
+
+
+class Except(Only):
+    """Passes on everything except the client events of some functions."""
+
+    def _includes(self, op: Op) -> bool:
+        return op.process == NEMESIS or op.f not in self._functions

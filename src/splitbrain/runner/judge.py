@@ -16,10 +16,9 @@ from typing import Any
 import msgspec
 
 from splitbrain.checkers.budget import Budget, BudgetExhausted
-from splitbrain.checkers.compose import compose
+from splitbrain.checkers.compose import Except, compose
 from splitbrain.checkers.durability.checker import DURABILITY
 from splitbrain.checkers.earned import Earned, Expectation
-from splitbrain.checkers.function_filter import Except
 from splitbrain.checkers.invariants import InvariantChecker, breaks_invariants
 from splitbrain.checkers.kinds import NODE_INVARIANTS, REPLICAS
 from splitbrain.checkers.lost_table import LOST_TABLE, LostTableChecker, misses_table

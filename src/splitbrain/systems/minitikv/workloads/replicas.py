@@ -18,7 +18,7 @@ from typing import Any, Literal, Protocol
 
 import msgspec
 
-from splitbrain.checkers.function_filter import Except
+from splitbrain.checkers.compose import Except
 from splitbrain.checkers.kinds import REPLICAS
 from splitbrain.contracts.generator import PENDING, Context, Emit, Generator, Pending
 from splitbrain.contracts.shared_options import RunOptions
