@@ -29,8 +29,7 @@ from splitbrain.checkers.file_models.base import (
     rewritten,
     unless_unobserved,
 )
-from splitbrain.checkers.queue import TAKEN, checker_of_promise
-from splitbrain.checkers.queue_order import NEVER
+from splitbrain.checkers.queue import NEVER, TAKEN, checker_of_promise
 from splitbrain.checkers.result_text import show, unknown
 from splitbrain.checkers.verdict import VALID, Result
 from splitbrain.errors import BadOperation
