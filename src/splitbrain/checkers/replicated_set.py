@@ -30,8 +30,7 @@ from typing import Any, Final
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.convergence import FinalReads, healed_ns
 from splitbrain.checkers.result_text import LISTED_MAX, anomaly, result, show, unknown
-from splitbrain.checkers.set_elements import NEVER, Read, SetObservations
-from splitbrain.checkers.set_full import SetFullChecker
+from splitbrain.checkers.set_full import NEVER, Read, SetFullChecker, SetObservations
 from splitbrain.checkers.time_text import when
 from splitbrain.checkers.verdict import Anomaly, Result
 from splitbrain.history.history import History, freeze
