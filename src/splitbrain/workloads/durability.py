@@ -12,8 +12,7 @@ from splitbrain.checkers.durability.checker import (
     DurabilityChecker,
     WithoutLaggingNodes,
 )
-from splitbrain.checkers.durability.data_types import DataType, Elements
-from splitbrain.checkers.durability.ledger import Access, Durability
+from splitbrain.checkers.durability.ledger import Access, DataType, Durability, Elements
 from splitbrain.contracts.option import Options, option
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.workload import Workload

@@ -19,8 +19,7 @@ from collections.abc import Iterator, Mapping
 from typing import Any, Final, Literal, NamedTuple
 
 from splitbrain.checkers.budget import Budget
-from splitbrain.checkers.durability.data_types import Write
-from splitbrain.checkers.durability.ledger import Durability, FinalRead, Ledger
+from splitbrain.checkers.durability.ledger import Durability, FinalRead, Ledger, Write
 from splitbrain.checkers.result_text import LISTED_MAX, anomaly, result, unknown
 from splitbrain.checkers.time_text import when
 from splitbrain.checkers.verdict import Anomaly, Checker, Result

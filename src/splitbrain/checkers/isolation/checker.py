@@ -7,8 +7,7 @@ from collections.abc import Mapping
 from typing import Any, Final, Self
 
 from splitbrain.checkers.budget import Budget
-from splitbrain.checkers.durability.data_types import DataType, Elements, Register
-from splitbrain.checkers.durability.ledger import count_missing
+from splitbrain.checkers.durability.ledger import DataType, Elements, Register, count_missing
 from splitbrain.checkers.isolation.evidence import merge_evidence, result_of
 from splitbrain.checkers.isolation.judge import Judge, ListJudge, RegisterJudge
 from splitbrain.checkers.isolation.levels import STRONGEST, level_of
