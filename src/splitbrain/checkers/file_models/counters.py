@@ -19,7 +19,7 @@ from splitbrain.checkers.file_models.base import (
     require_no_argument,
     require_no_result,
 )
-from splitbrain.checkers.file_models.final_reads import DEFAULT_WAIT_S, final_reads
+from splitbrain.checkers.file_models.sets import DEFAULT_WAIT_S, final_reads
 from splitbrain.checkers.verdict import Result
 from splitbrain.history.history import History
 from splitbrain.history.op import Op

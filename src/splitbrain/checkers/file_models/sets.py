@@ -8,24 +8,108 @@ The checkers are imported when they are needed, because they load numpy.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import ClassVar
+from collections.abc import Iterable, Mapping
+from typing import ClassVar, Final
 
 import msgspec
 
+from splitbrain.checkers.convergence import FinalReads
 from splitbrain.checkers.file_models.base import (
     Context,
     FileModel,
     bad_value,
+    has_flag,
     is_pair,
     require_no_argument,
     require_no_result,
 )
-from splitbrain.checkers.file_models.final_reads import DEFAULT_WAIT_S, final_reads
 from splitbrain.checkers.result_text import acknowledged
 from splitbrain.checkers.verdict import Result
-from splitbrain.history.history import History
+from splitbrain.errors import RequestError
+from splitbrain.history.history import UNPAIRED_EVENTS, History
 from splitbrain.history.op import Op
+
+DEFAULT_WAIT_S: Final = 10.0
+"""The default of a run's ``converge-seconds``, and Maelstrom's wait before its final reads."""
+
+
+def final_reads(history: History, wait_s: float | None, context: Context) -> FinalReads | None:
+    """The final reads, with a note; None if the history has all that the run's checker needs.
+
+    Raises:
+        RequestError: a waiting time is given for a history without times.
+    """
+    operations = list(history.invocations())
+    marked = [(invoke, end) for invoke, end in operations if _is_marked(invoke, end)]
+    if marked and wait_s is None:
+        reads = [invoke for invoke, end in marked if end is not None and end.type == "ok"]
+        context.notes.append(
+            f"the reads marked :final? are final; {len(reads)} of {len(marked)} succeeded"
+        )
+        return FinalReads(frozenset(read.index for read in reads), settled=True)
+    has_times = all(op.time_ns >= 0 for op in history)
+    if wait_s and not has_times:
+        raise RequestError(
+            f"--converge-seconds {wait_s:g} needs the time of every event, which the history does "
+            "not have; remove the option"
+        )
+    wait = DEFAULT_WAIT_S if wait_s is None else wait_s
+    remedy = "--converge-seconds sets that time"
+    has_nodes = all(invoke.node and invoke.key is None for invoke, _ in operations)
+    if has_times and has_nodes and all(map(_is_known_to_runs, history.nemesis_ops())):
+        context.notes.append(
+            f"each node's last read is final; it must show what was added {wait:g} s earlier, "
+            f"not counting faults; {remedy}"
+        )
+        return None
+    succeeded = [(invoke, end) for invoke, end in operations if end and end.type == "ok"]
+    add_ends = [end for invoke, end in succeeded if invoke.f != "read"]
+    last_add = max((end.index for end in add_ends), default=-1)
+    reads = [
+        invoke for invoke, _ in succeeded if invoke.f == "read" and invoke.index > last_add
+    ]
+    if not has_times:
+        # A client whose last operation has an unknown outcome was replaced before the final reads.
+        last_ends = {invoke.process: end for invoke, end in operations}
+        active = {process for process, end in last_ends.items() if end and end.type == "ok"}
+        final = _last_of_each(read for read in reads if read.process in active)
+        context.notes.append(
+            "the history has no times and no :final? marks, so each client's last read after the "
+            f"last add is taken as final ({len(final)} reads)"
+        )
+        return FinalReads(final, settled=True)
+    quiet_ns = max([context.last_fault_ns, *(end.time_ns for end in add_ends)])
+    final = _last_of_each(
+        read for read in reads if read.time_ns >= quiet_ns + round(wait * 1e9)
+    )
+    condition = f"at least {wait:g} s after the last add and the last fault"
+    if final:
+        context.notes.append(
+            f"of {len(_last_of_each(reads))} clients' last reads, {len(final)} are final because they "
+            f"began {condition}; {remedy}"
+        )
+        return FinalReads(final, settled=True)
+    context.notes.append(
+        f"no read began {condition}, so an incomplete last read is not an anomaly; {remedy}, and "
+        "--converge-seconds 0 makes each client's last read final"
+    )
+    return FinalReads(_last_of_each(reads), settled=False)
+
+
+def _is_known_to_runs(event: Op) -> bool:
+    """Whether the run's checker understands this event of the nemesis."""
+    return event.f.startswith(("start-", "stop-", "heal-all")) or event.f in UNPAIRED_EVENTS
+
+
+def _is_marked(invoke: Op, end: Op | None) -> bool:
+    return invoke.f == "read" and (
+        has_flag("final?", invoke, end) or has_flag("final", invoke, end)
+    )
+
+
+def _last_of_each(reads: Iterable[Op]) -> frozenset[int]:
+    """The last read of each node, or of each process if the node is unknown."""
+    return frozenset({read.node or read.process: read.index for read in reads}.values())
 
 
 class _Set(FileModel):
