@@ -8,8 +8,13 @@ from typing import Any, Final, Self
 
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.durability.ledger import DataType, Elements, Register, count_missing
-from splitbrain.checkers.isolation.evidence import merge_evidence, result_of
-from splitbrain.checkers.isolation.judge import Judge, ListJudge, RegisterJudge
+from splitbrain.checkers.isolation.judge import (
+    Judge,
+    ListJudge,
+    RegisterJudge,
+    merge_evidence,
+    result_of,
+)
 from splitbrain.checkers.isolation.levels import STRONGEST, level_of
 from splitbrain.checkers.isolation.registers import gather_registers
 from splitbrain.checkers.isolation.registers_assumed import ASSUMPTIONS, assuming
