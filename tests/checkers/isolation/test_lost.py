@@ -4,9 +4,8 @@ from copy import deepcopy
 from random import Random
 
 from splitbrain.checkers.budget import Budget
-from splitbrain.checkers.isolation.appends import gather_appends
+from splitbrain.checkers.isolation.appends import gather_appends, lost_appends
 from splitbrain.checkers.isolation.checker import ListAppendChecker
-from splitbrain.checkers.isolation.lost import lost_appends
 from splitbrain.history.history import History
 from splitbrain.history.op import Op
 

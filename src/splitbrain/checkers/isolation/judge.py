@@ -16,7 +16,7 @@ import msgspec
 import numpy as np
 
 from splitbrain.checkers.budget import Budget, BudgetExhausted
-from splitbrain.checkers.isolation.appends import Appends, gather_appends
+from splitbrain.checkers.isolation.appends import Appends, gather_appends, lost_appends
 from splitbrain.checkers.isolation.components import Ints
 from splitbrain.checkers.isolation.cycles import SNAPSHOT, Cycle, find_cycles
 from splitbrain.checkers.isolation.explain import Explainer, RegisterExplainer, kind_of
@@ -42,7 +42,6 @@ from splitbrain.checkers.isolation.levels import (
     weaker,
     weakest,
 )
-from splitbrain.checkers.isolation.lost import lost_appends
 from splitbrain.checkers.isolation.registers import INITIAL, OutOfBudget, Registers
 from splitbrain.checkers.isolation.registers_solve import contradiction
 from splitbrain.checkers.isolation.registers_versions import known_graph
