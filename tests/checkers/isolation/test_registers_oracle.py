@@ -13,8 +13,8 @@ import pytest
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.isolation import registers_solve
 from splitbrain.checkers.isolation.checker import RwRegisterChecker
+from splitbrain.checkers.isolation.components import Reach
 from splitbrain.checkers.isolation.levels import LEVELS, weaker
-from splitbrain.checkers.isolation.reach import Reach
 
 from .registers import is_explainable, is_permitted, random_txns
 from .schedules import Txn, history

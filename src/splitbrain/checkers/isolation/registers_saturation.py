@@ -23,8 +23,7 @@ import numpy as np
 import numpy.typing as npt
 
 from splitbrain.checkers.budget import Budget
-from splitbrain.checkers.isolation.components import Ints, matches, rows
-from splitbrain.checkers.isolation.reach import sorted_vertices
+from splitbrain.checkers.isolation.components import Ints, matches, rows, sorted_vertices
 from splitbrain.checkers.isolation.registers import Mask, OutOfBudget
 from splitbrain.checkers.isolation.registers_schedule import Spans
 from splitbrain.checkers.isolation.registers_sessions import Sessions

@@ -24,8 +24,14 @@ import numpy as np
 import numpy.typing as npt
 
 from splitbrain.checkers.budget import Budget
-from splitbrain.checkers.isolation.components import Ints, matches, rows, spread
-from splitbrain.checkers.isolation.reach import Reach, sorted_vertices
+from splitbrain.checkers.isolation.components import (
+    Ints,
+    Reach,
+    matches,
+    rows,
+    sorted_vertices,
+    spread,
+)
 from splitbrain.checkers.isolation.registers import INITIAL, OutOfBudget, Registers
 from splitbrain.checkers.isolation.registers_sessions import clients, sessions_of
 

@@ -31,7 +31,7 @@ from typing import Final
 import msgspec
 import numpy as np
 
-from splitbrain.checkers.isolation.components import Ints, tuples
+from splitbrain.checkers.isolation.components import Ints, Reach, tuples
 from splitbrain.checkers.isolation.cycles import (
     PREFIX,
     SNAPSHOT,
@@ -53,7 +53,6 @@ from splitbrain.checkers.isolation.graph import (
     Versions,
 )
 from splitbrain.checkers.isolation.levels import SESSIONS, VIEWS
-from splitbrain.checkers.isolation.reach import Reach
 
 _BYTES: Final = 1 << 26
 """Memory for the bit sets of reachable vertices."""
