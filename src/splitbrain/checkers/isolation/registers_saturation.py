@@ -24,9 +24,8 @@ import numpy.typing as npt
 
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.isolation.components import Ints, matches, rows, sorted_vertices
-from splitbrain.checkers.isolation.registers import Mask, OutOfBudget
+from splitbrain.checkers.isolation.registers import Mask, OutOfBudget, Sessions
 from splitbrain.checkers.isolation.registers_schedule import Spans
-from splitbrain.checkers.isolation.registers_sessions import Sessions
 from splitbrain.checkers.isolation.registers_versions import PAIR_BYTES
 
 _BATCH: Final = 1 << 23

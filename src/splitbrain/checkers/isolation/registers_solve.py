@@ -30,10 +30,15 @@ from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.isolation.components import Ints, Reach, rows, spread
 from splitbrain.checkers.isolation.cycles import SNAPSHOT, Graph, Step, graph_of, steps_of
 from splitbrain.checkers.isolation.graph import PROCESS, REALTIME, RW, Edges
-from splitbrain.checkers.isolation.registers import INITIAL, Mask, OutOfBudget, Registers
+from splitbrain.checkers.isolation.registers import (
+    INITIAL,
+    Mask,
+    OutOfBudget,
+    Registers,
+    sessions_of,
+)
 from splitbrain.checkers.isolation.registers_saturation import Pairs, saturate
 from splitbrain.checkers.isolation.registers_schedule import Spans, schedule
-from splitbrain.checkers.isolation.registers_sessions import sessions_of
 from splitbrain.checkers.isolation.registers_versions import (
     Choices,
     add_chains,

@@ -32,8 +32,13 @@ from splitbrain.checkers.isolation.components import (
     sorted_vertices,
     spread,
 )
-from splitbrain.checkers.isolation.registers import INITIAL, OutOfBudget, Registers
-from splitbrain.checkers.isolation.registers_sessions import clients, sessions_of
+from splitbrain.checkers.isolation.registers import (
+    INITIAL,
+    OutOfBudget,
+    Registers,
+    clients,
+    sessions_of,
+)
 
 _BATCH: Final = 1 << 20
 _PAIR_BYTES: Final = 100
