@@ -17,7 +17,7 @@ from splitbrain.checkers.isolation.judge import (
 )
 from splitbrain.checkers.isolation.levels import STRONGEST, level_of
 from splitbrain.checkers.isolation.registers import gather_registers
-from splitbrain.checkers.isolation.registers_assumed import ASSUMPTIONS, assuming
+from splitbrain.checkers.isolation.registers_versions import ASSUMPTIONS, assuming
 from splitbrain.checkers.verdict import Result
 from splitbrain.errors import UnknownName
 from splitbrain.history.history import History
