@@ -12,7 +12,7 @@ from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.isolation.checker import RwRegisterChecker
 from splitbrain.checkers.isolation.graph import PROCESS
 from splitbrain.checkers.isolation.registers import Registers, gather_registers
-from splitbrain.checkers.isolation.registers_schedule import Spans, schedule
+from splitbrain.checkers.isolation.registers_saturation import Spans, schedule
 from splitbrain.checkers.isolation.registers_solve import Reason, _Search, contradiction
 
 from .schedules import Txn, history

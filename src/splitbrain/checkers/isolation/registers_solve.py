@@ -37,8 +37,7 @@ from splitbrain.checkers.isolation.registers import (
     Registers,
     sessions_of,
 )
-from splitbrain.checkers.isolation.registers_saturation import Pairs, saturate
-from splitbrain.checkers.isolation.registers_schedule import Spans, schedule
+from splitbrain.checkers.isolation.registers_saturation import Pairs, Spans, saturate, schedule
 from splitbrain.checkers.isolation.registers_versions import (
     Choices,
     add_chains,
