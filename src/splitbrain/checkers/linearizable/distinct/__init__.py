@@ -14,7 +14,7 @@ from collections.abc import Callable, Mapping
 from typing import Final
 
 from splitbrain.checkers.budget import Budget
-from splitbrain.checkers.linearizable.distinct.contradictory import Contradictory
+from splitbrain.checkers.linearizable.distinct.contents import Contradictory
 from splitbrain.checkers.linearizable.distinct.locks import lock_order
 from splitbrain.checkers.linearizable.distinct.queue import queue_order
 from splitbrain.checkers.linearizable.distinct.repeated import Undecided, repeated_order

@@ -19,10 +19,25 @@ from typing import Any, Final
 
 import msgspec
 
-from splitbrain.checkers.linearizable.distinct.contradictory import Contradictory, origin
 from splitbrain.checkers.linearizable.prepare import OPEN, Call, Calls
 from splitbrain.checkers.linearizable.sequential_object import ANY
 from splitbrain.checkers.result_text import show
+from splitbrain.checkers.time_text import when
+
+
+class Contradictory(Exception):
+    """Some calls that are not linearizable together, and a sentence that says why."""
+
+    def __init__(self, reason: str, *calls: Call) -> None:
+        super().__init__(reason)
+        self.reason = reason
+        self.calls = calls
+
+
+def origin(call: Call) -> str:
+    """The process of a call and the time of its end, as text."""
+    return f"by process {call.invoke.process} at {when(call.last)}"
+
 
 NAMED_MAX: Final = 3
 

@@ -20,8 +20,7 @@ from collections.abc import Iterable, Sequence
 from heapq import heappop, heappush
 from itertools import pairwise
 
-from splitbrain.checkers.linearizable.distinct.contents import Element
-from splitbrain.checkers.linearizable.distinct.contradictory import Contradictory, origin
+from splitbrain.checkers.linearizable.distinct.contents import Contradictory, Element, origin
 from splitbrain.checkers.linearizable.prepare import OPEN, Call
 
 

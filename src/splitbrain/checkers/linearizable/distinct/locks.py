@@ -15,7 +15,7 @@ from itertools import pairwise
 from typing import Any
 
 from splitbrain.checkers.linearizable.distinct.alternating import Stuck, alternating
-from splitbrain.checkers.linearizable.distinct.contradictory import Contradictory, origin
+from splitbrain.checkers.linearizable.distinct.contents import Contradictory, origin
 from splitbrain.checkers.linearizable.prepare import OPEN, Call, Calls
 from splitbrain.checkers.linearizable.sequential_object import ANY
 from splitbrain.checkers.linearizable.zones import Cluster, cluster_order, conflict

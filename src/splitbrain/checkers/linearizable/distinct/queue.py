@@ -24,14 +24,15 @@ from heapq import heappop, heappush
 from itertools import zip_longest
 
 from splitbrain.checkers.linearizable.distinct.contents import (
+    Contradictory,
     Element,
     contents_of,
     empty_points,
     explain_unknown_takes,
     make_element,
+    origin,
     split_elements,
 )
-from splitbrain.checkers.linearizable.distinct.contradictory import Contradictory, origin
 from splitbrain.checkers.linearizable.distinct.drains import drained_order
 from splitbrain.checkers.linearizable.prepare import Call, Calls, drain_steps
 

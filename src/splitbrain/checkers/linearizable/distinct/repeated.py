@@ -20,7 +20,7 @@ import msgspec
 from msgspec.structs import replace
 
 from splitbrain.checkers.budget import Budget
-from splitbrain.checkers.linearizable.distinct.contradictory import Contradictory, origin
+from splitbrain.checkers.linearizable.distinct.contents import Contradictory, origin
 from splitbrain.checkers.linearizable.prepare import Call, Calls
 from splitbrain.checkers.linearizable.sequential_object import ANY
 from splitbrain.checkers.result_text import show

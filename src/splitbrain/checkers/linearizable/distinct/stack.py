@@ -34,13 +34,14 @@ from msgspec.structs import replace
 
 from splitbrain.checkers.linearizable.distinct.contents import (
     Contents,
+    Contradictory,
     Element,
     contents_of,
     empty_points,
     explain_unknown_takes,
     make_element,
+    origin,
 )
-from splitbrain.checkers.linearizable.distinct.contradictory import Contradictory, origin
 from splitbrain.checkers.linearizable.prepare import OPEN, Call, Calls
 
 

@@ -10,13 +10,13 @@ from __future__ import annotations
 from itertools import zip_longest
 
 from splitbrain.checkers.linearizable.distinct.contents import (
+    Contradictory,
     contents_of,
     empty_points,
     explain_unknown_takes,
     make_element,
     split_elements,
 )
-from splitbrain.checkers.linearizable.distinct.contradictory import Contradictory
 from splitbrain.checkers.linearizable.distinct.drains import drained_order
 from splitbrain.checkers.linearizable.prepare import Call, Calls, drain_steps
 
