@@ -16,11 +16,10 @@ from typing import Final
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.linearizable.distinct.contents import Contradictory
 from splitbrain.checkers.linearizable.distinct.locks import lock_order
-from splitbrain.checkers.linearizable.distinct.queue import queue_order
+from splitbrain.checkers.linearizable.distinct.queue import queue_order, unordered_order
 from splitbrain.checkers.linearizable.distinct.repeated import Undecided, repeated_order
 from splitbrain.checkers.linearizable.distinct.sets import set_order
 from splitbrain.checkers.linearizable.distinct.stack import stack_order
-from splitbrain.checkers.linearizable.distinct.unordered import unordered_order
 from splitbrain.checkers.linearizable.model import Model
 from splitbrain.checkers.linearizable.prepare import Call, Calls, Outcome
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID
