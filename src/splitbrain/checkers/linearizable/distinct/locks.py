@@ -10,17 +10,64 @@ its owner depends on it; where that leaves a choice, there is no answer.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from heapq import heappop, heappush
 from itertools import pairwise
-from typing import Any
+from typing import Any, NamedTuple
 
-from splitbrain.checkers.linearizable.distinct.alternating import Stuck, alternating
 from splitbrain.checkers.linearizable.distinct.contents import Contradictory, origin
-from splitbrain.checkers.linearizable.prepare import OPEN, Call, Calls
+from splitbrain.checkers.linearizable.prepare import OPEN, Call, Calls, events_of
 from splitbrain.checkers.linearizable.sequential_object import ANY
 from splitbrain.checkers.linearizable.zones import Cluster, cluster_order, conflict
 from splitbrain.checkers.result_text import show
 from splitbrain.checkers.time_text import when
+
+
+class Stuck(NamedTuple):
+    """A call that needs a change when none remains, and the last change before it."""
+
+    call: Call
+    last_change: Call | None
+
+
+def alternating(
+    calls: Calls, effect: Callable[[Call], tuple[bool, bool]]
+) -> list[tuple[int, Call]] | Stuck:
+    """A linearization: each call after the event that precedes its effect.
+
+    ``effect`` tells whether a call changes the state, and which state the object then has.  The first
+    state is False.
+    """
+    order: list[tuple[int, Call]] = []
+    placed: set[int] = set()
+    changes: dict[bool, list[tuple[int, int, Call]]] = {False: [], True: []}
+    waiting: dict[bool, list[Call]] = {False: [], True: []}
+    state, last_change = False, None
+    for is_end, call in events_of(calls):
+        is_change, new_state = effect(call)
+        if not is_end:
+            if is_change:
+                heappush(changes[new_state], (call.end, call.number, call))
+            elif new_state == state:
+                order.append((call.begin, call))
+                placed.add(call.number)
+            else:
+                waiting[new_state].append(call)
+            continue
+        if call.number in placed:
+            continue
+        for needed_state in (
+            (not new_state, new_state) if is_change and state == new_state else (new_state,)
+        ):
+            if not changes[needed_state]:
+                return Stuck(call, last_change)
+            *_, last_change = heappop(changes[needed_state])
+            state = needed_state
+            effective = [last_change, *waiting[state]]
+            order += [(call.end - 1, waiter) for waiter in effective]
+            placed.update(waiter.number for waiter in effective)
+            waiting[state] = []
+    return order
 
 
 def lock_order(calls: Calls) -> list[Call] | None:

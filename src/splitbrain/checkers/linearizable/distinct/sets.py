@@ -19,8 +19,8 @@ from typing import Any, Final
 
 import msgspec
 
-from splitbrain.checkers.linearizable.distinct.alternating import Stuck, alternating
 from splitbrain.checkers.linearizable.distinct.contents import Contradictory, origin
+from splitbrain.checkers.linearizable.distinct.locks import Stuck, alternating
 from splitbrain.checkers.linearizable.prepare import OPEN, Call, Calls
 from splitbrain.checkers.linearizable.sequential_object import ANY
 from splitbrain.checkers.result_text import show
