@@ -13,8 +13,7 @@ from collections.abc import Iterable, Sequence
 from typing import Any
 
 from splitbrain.checkers.linearizable.model import Action, State
-from splitbrain.checkers.linearizable.objects import bag
-from splitbrain.checkers.linearizable.objects.bag import Bag
+from splitbrain.checkers.linearizable.objects import queues as bag
 from splitbrain.checkers.linearizable.objects.bundled import BundledObject
 from splitbrain.checkers.linearizable.responses import (
     is_refusal,
@@ -28,6 +27,67 @@ from splitbrain.checkers.result_text import unknown_function
 from splitbrain.errors import BadOperation
 from splitbrain.history.history import History, freeze
 from splitbrain.history.op import Op
+
+Layer = tuple[frozenset[tuple[Any, int]], int]
+"""Pairs of an element and how often it is there; and the number of missing elements."""
+
+Bag = tuple[Layer, ...]
+"""Empty if nothing can be left."""
+
+
+def put(bag: Bag, element: Any) -> Bag:
+    """The bag with one more element, which no earlier dequeue can have taken."""
+    if bag and bag[-1][1] == 0:
+        return (*bag[:-1], (_with_count(bag[-1][0], element, 1), 0))
+    return (*bag, (frozenset({(element, 1)}), 0))
+
+
+def take(bag: Bag, element: Any) -> Bag | None:
+    """The bag without the element; None if it cannot be there.
+
+    Of equal elements the newest is taken, because the fewest unknown dequeues can have taken it.
+    """
+    for i in reversed(range(len(bag))):
+        elements, missing = bag[i]
+        if any(element == other for other, _ in elements):
+            layer = (_with_count(elements, element, -1), missing)
+            return _normalized((*bag[:i], layer, *bag[i + 1 :]))
+    return None
+
+
+def take_any(bag: Bag) -> Bag:
+    """The bag after one more unknown dequeue, which finds nothing in an empty one."""
+    if not bag:
+        return ()
+    elements, missing = bag[-1]
+    return _normalized((*bag[:-1], (elements, missing + 1))) or ()
+
+
+def _with_count(
+    elements: frozenset[tuple[Any, int]], element: Any, change: int
+) -> frozenset[tuple[Any, int]]:
+    counts = Counter(dict(elements))
+    counts[element] += change
+    return frozenset((+counts).items())
+
+
+def _normalized(layers: Sequence[Layer]) -> Bag | None:
+    """None if more is missing than was there; without the layers of which everything is missing."""
+    remaining: list[Layer] = []
+    present = missing = 0
+    for elements, layer_missing in layers:
+        present += _size(elements)
+        missing += layer_missing
+        if missing > present:
+            return None
+        remaining.append((elements, layer_missing))
+        if missing == present:
+            remaining, present, missing = [], 0, 0
+    return tuple(remaining)
+
+
+def _size(elements: Iterable[tuple[Any, int]]) -> int:
+    return sum(count for _, count in elements)
 
 
 class FifoQueue(BundledObject):
