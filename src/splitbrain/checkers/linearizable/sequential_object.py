@@ -28,7 +28,9 @@ from splitbrain.checkers.linearizable.plain_values import (
     plain_value,
     takes_plain_values,
 )
+from splitbrain.checkers.linearizable.responses import excerpt
 from splitbrain.checkers.result_text import show, unknown_function
+from splitbrain.errors import RequestError
 from splitbrain.history.history import Frozen, History, freeze
 from splitbrain.history.op import Op
 
@@ -166,3 +168,40 @@ def _with_keys_like(value: Any, example: Any) -> Any:
         name = int(key) if is_number else key
         converted[name] = _with_keys_like(item, example.get(name, some_item))
     return converted
+
+
+class BundledObject(SequentialObject):
+    """The checker does not call ``for_file`` or ``observes`` of a custom subclass.
+
+    A subclass may give a meaning to values that its base class would reject.
+
+    Attributes:
+        versions_all_calls: for ``--order``, the version of a call counts even if it returns a result.
+    """
+
+    versions_all_calls = False
+
+    def for_file(self, history: History) -> BundledObject:
+        """The model that uses every value of a history file.
+
+        Raises:
+            BadOperation: a value would be ignored.
+        """
+        raise NotImplementedError
+
+    def observes(self, action: Action) -> bool:
+        """Whether a completed call with this action depends on the state."""
+        return action[2] is not ANY
+
+    def initial_elements(self) -> tuple[Any, ...]:
+        """The initial state of a container."""
+        elements = self.initial
+        if isinstance(elements, Mapping | str) or not hasattr(elements, "__iter__"):
+            raise self.bad_initial("a list of elements")
+        return tuple(map(self.as_value, elements))
+
+    def bad_initial(self, expected: str) -> RequestError:
+        """The error for an initial state of the wrong type."""
+        return RequestError(
+            f"the first state of {self.name} (--initial) is {expected}, not {excerpt(self.initial)}"
+        )

@@ -9,7 +9,6 @@ from typing import Any
 from msgspec.structs import replace
 
 from splitbrain.checkers.linearizable.model import Action, NilReads, State
-from splitbrain.checkers.linearizable.objects.bundled import BundledObject
 from splitbrain.checkers.linearizable.responses import (
     is_acknowledgement,
     is_refusal,
@@ -17,7 +16,7 @@ from splitbrain.checkers.linearizable.responses import (
     succeeded,
     unusable,
 )
-from splitbrain.checkers.linearizable.sequential_object import ANY
+from splitbrain.checkers.linearizable.sequential_object import ANY, BundledObject
 from splitbrain.history.contradictions import with_replaced
 from splitbrain.history.history import History
 from splitbrain.history.op import Op

@@ -12,7 +12,6 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from splitbrain.checkers.linearizable.model import Action, State
-from splitbrain.checkers.linearizable.objects.bundled import BundledObject
 from splitbrain.checkers.linearizable.responses import (
     excerpt,
     is_acknowledgement,
@@ -21,7 +20,11 @@ from splitbrain.checkers.linearizable.responses import (
     succeeded,
     unusable,
 )
-from splitbrain.checkers.linearizable.sequential_object import ANY, SequentialObject
+from splitbrain.checkers.linearizable.sequential_object import (
+    ANY,
+    BundledObject,
+    SequentialObject,
+)
 from splitbrain.errors import BadOperation, RequestError
 from splitbrain.history.contradictions import with_replaced
 from splitbrain.history.history import History, freeze

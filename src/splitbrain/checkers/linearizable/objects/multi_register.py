@@ -6,9 +6,8 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from splitbrain.checkers.linearizable.model import Action, NilReads, State
-from splitbrain.checkers.linearizable.objects.bundled import BundledObject
 from splitbrain.checkers.linearizable.responses import is_refusal, succeeded, unusable
-from splitbrain.checkers.linearizable.sequential_object import ANY
+from splitbrain.checkers.linearizable.sequential_object import ANY, BundledObject
 from splitbrain.errors import BadOperation
 from splitbrain.history.history import History, freeze
 from splitbrain.history.op import Op

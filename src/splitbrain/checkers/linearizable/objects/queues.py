@@ -14,7 +14,6 @@ from typing import Any
 
 from splitbrain.checkers.linearizable.model import Action, State
 from splitbrain.checkers.linearizable.objects import queues as bag
-from splitbrain.checkers.linearizable.objects.bundled import BundledObject
 from splitbrain.checkers.linearizable.responses import (
     is_refusal,
     require_acknowledgement,
@@ -22,7 +21,7 @@ from splitbrain.checkers.linearizable.responses import (
     succeeded,
     unusable,
 )
-from splitbrain.checkers.linearizable.sequential_object import ANY
+from splitbrain.checkers.linearizable.sequential_object import ANY, BundledObject
 from splitbrain.checkers.result_text import unknown_function
 from splitbrain.errors import BadOperation
 from splitbrain.history.history import History, freeze

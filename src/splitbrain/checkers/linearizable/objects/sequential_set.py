@@ -6,7 +6,6 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from splitbrain.checkers.linearizable.model import Action, NilReads, State
-from splitbrain.checkers.linearizable.objects.bundled import BundledObject
 from splitbrain.checkers.linearizable.responses import (
     excerpt,
     is_acknowledgement,
@@ -14,7 +13,7 @@ from splitbrain.checkers.linearizable.responses import (
     succeeded,
     unusable,
 )
-from splitbrain.checkers.linearizable.sequential_object import ANY
+from splitbrain.checkers.linearizable.sequential_object import ANY, BundledObject
 from splitbrain.history.history import Frozen, History, freeze
 from splitbrain.history.op import Op
 
