@@ -16,8 +16,11 @@ from typing import Any, Final, TypeVar, cast
 import msgspec
 
 from splitbrain.checkers.linearizable.model import Action, Model, State
-from splitbrain.checkers.linearizable.plain_values import custom_classes, reads_values
-from splitbrain.checkers.linearizable.sequential_object import SequentialObject
+from splitbrain.checkers.linearizable.sequential_object import (
+    SequentialObject,
+    custom_classes,
+    reads_values,
+)
 from splitbrain.checkers.result_text import show
 from splitbrain.errors import BadOperation, RequestError, mistake_in, whose
 from splitbrain.history.history import Frozen, History, freeze
