@@ -47,13 +47,13 @@ from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 
 from splitbrain.checkers.budget import Budget
-from splitbrain.checkers.linearizable.complete_order import complete_order
 from splitbrain.checkers.linearizable.dominance import Counts
 from splitbrain.checkers.linearizable.model import OBSERVING, Action, Model
 from splitbrain.checkers.linearizable.open_calls import (
     OpenCalls,
     Step,
     begins_of_sources,
+    complete_order,
     last_sources,
     steps_of,
 )

@@ -14,7 +14,7 @@ from bisect import bisect_left
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
-from splitbrain.checkers.linearizable.model import Action
+from splitbrain.checkers.linearizable.model import OBSERVING, Action, Model
 from splitbrain.checkers.linearizable.prepare import Call, Calls, events_of
 
 Value = Any
@@ -155,3 +155,45 @@ def last_sources(calls: Calls, begins: Mapping[Value, Sequence[int]]) -> dict[in
             i = bisect_left(earlier, call.end)
             last[call.number] = earlier[i - 1] if i else -1
     return last
+
+
+def complete_order(
+    calls: Calls, model: Model, steps: Sequence[Step], changes: Mapping[int, Sequence[int]]
+) -> tuple[int, ...]:
+    """The numbers of all completed calls, and of the crashed ones among ``changes``.
+
+    ``changes`` has the numbers of the calls that took effect at each step, between its begins and its
+    end, in order.
+    """
+    changing_numbers = {number for numbers in changes.values() for number in numbers}
+    order: list[int] = []
+    waiting: dict[int, Call] = {}
+    state = model.init()
+
+    def append_no_ops() -> None:
+        for number, call in [*waiting.items()]:
+            observes = call.action[0] in OBSERVING
+            if call.action == ("write", state) or (
+                observes and model.step(state, call.action) is not None
+            ):
+                order.append(number)
+                del waiting[number]
+
+    for step_number, step in enumerate(steps):
+        for call in step.new_calls.values():
+            if call.number not in changing_numbers:
+                waiting[call.number] = call
+        append_no_ops()
+        for number in changes.get(step_number, ()):
+            action = calls[number].action
+            if action[0] == "write":
+                hidden_writes = [
+                    n for n, call in waiting.items() if call.action[0] in ("write", "append")
+                ]
+                order += hidden_writes
+                for hidden_number in hidden_writes:
+                    del waiting[hidden_number]
+            order.append(number)
+            state = model.step(state, action)
+            append_no_ops()
+    return tuple(order)
