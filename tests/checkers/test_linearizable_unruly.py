@@ -12,9 +12,13 @@ from splitbrain.checkers.linearizable.distinct import check_distinct
 from splitbrain.checkers.linearizable.longest_order import order_of
 from splitbrain.checkers.linearizable.model import make_model
 from splitbrain.checkers.linearizable.objects import OBJECTS
-from splitbrain.checkers.linearizable.prepare import calls_of, is_linearization
+from splitbrain.checkers.linearizable.prepare import (
+    accepts,
+    calls_of,
+    is_linearization,
+    steps_accept,
+)
 from splitbrain.checkers.linearizable.reference import check_reference
-from splitbrain.checkers.linearizable.replay import accepts, steps_accept
 from splitbrain.checkers.linearizable.wgl import check_wgl
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID
 from splitbrain.env.random import Random
