@@ -36,13 +36,19 @@ from splitbrain.checkers.linearizable.contradictions import contradiction
 from splitbrain.checkers.linearizable.explain import explain, unexplained
 from splitbrain.checkers.linearizable.jit import check_jit, jit_applies
 from splitbrain.checkers.linearizable.longest_order import LinearizableResult
-from splitbrain.checkers.linearizable.model import MODELS, Model, make_model
+from splitbrain.checkers.linearizable.model import (
+    MODELS,
+    Action,
+    Model,
+    make_model,
+    observing_kinds,
+)
 from splitbrain.checkers.linearizable.model_contract import run_with_values, with_contract
 from splitbrain.checkers.linearizable.objects import OBJECTS
-from splitbrain.checkers.linearizable.observations import observes_state
 from splitbrain.checkers.linearizable.prepare import Calls, Outcome, calls_of
 from splitbrain.checkers.linearizable.reference import check_reference
 from splitbrain.checkers.linearizable.responses import require_same_keys
+from splitbrain.checkers.linearizable.sequential_object import ANY
 from splitbrain.checkers.linearizable.version_order import (
     ascends,
     check_growth,
@@ -58,6 +64,48 @@ from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Anomaly
 from splitbrain.errors import BadOperation, RequestError, UnknownName
 from splitbrain.history.contradictions import with_refused_cas
 from splitbrain.history.history import History
+
+PROBED_MAX: Final = 1_000
+
+
+def observes_state(calls: Calls, model: Model) -> bool:
+    """Whether the result of some completed call could have contradicted the model."""
+    actions = (call.action for call in calls if not call.crashed)
+    observes = getattr(model, "observes", None)
+    if observes is not None:
+        return any(map(observes, actions))
+    try:
+        return _custom_model_observes(list(actions), model)
+    except (
+        RequestError
+    ):  # the model does not expect an action in some state, so it depends on it
+        return True
+
+
+def _custom_model_observes(actions: list[Action], model: Model) -> bool:
+    """Try each action at the start, after the earlier actions, and after itself."""
+    kinds = observing_kinds(model)
+    if any(action[0] in kinds for action in actions):
+        return True
+    state = first = model.init()
+    for action in actions[:PROBED_MAX]:
+        after, after_first = model.step(state, action), model.step(first, action)
+        if after is None or after_first is None or model.step(after, action) is None:
+            return True
+        if (after, after_first) == (state, first) and _has_result(action, nil_counts=True):
+            return True  # a read that is not declared as observing
+        state = after
+    return any(_has_result(action, nil_counts=False) for action in actions[PROBED_MAX:])
+
+
+def _has_result(action: Action, *, nil_counts: bool) -> bool:
+    if len(action) != 3:
+        return True
+    _, value, result = action
+    if value is None and result is None:
+        return nil_counts
+    return result is not ANY and result is not None and result != value
+
 
 SEARCHES: Final[Mapping[str, Callable[..., Outcome]]] = {
     "jit": check_jit,
