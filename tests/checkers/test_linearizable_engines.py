@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.linearizable.checker import decide
-from splitbrain.checkers.linearizable.contradictions import contradiction
+from splitbrain.checkers.linearizable.classify import contradiction
 from splitbrain.checkers.linearizable.jit import check_jit
 from splitbrain.checkers.linearizable.model import make_model
 from splitbrain.checkers.linearizable.prepare import calls_of, is_linearization

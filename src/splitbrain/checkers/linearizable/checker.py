@@ -32,7 +32,7 @@ from typing import Any, Final
 import msgspec
 
 from splitbrain.checkers.budget import Budget, BudgetExhausted, try_in_rounds
-from splitbrain.checkers.linearizable.contradictions import contradiction
+from splitbrain.checkers.linearizable.classify import contradiction
 from splitbrain.checkers.linearizable.explain import explain, unexplained
 from splitbrain.checkers.linearizable.jit import check_jit, jit_applies
 from splitbrain.checkers.linearizable.longest_order import LinearizableResult

@@ -30,13 +30,15 @@ show the violation; the verdict never depends on it.
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections.abc import Iterable
 from typing import Any, Final, NamedTuple
 
 from splitbrain.checkers.linearizable.model import NIL, Model
-from splitbrain.checkers.linearizable.prepare import OPEN, Call, Calls
+from splitbrain.checkers.linearizable.prepare import OPEN, Call, Calls, Outcome, soonest_ends
 from splitbrain.checkers.result_text import show
 from splitbrain.checkers.time_text import in_order, when
+from splitbrain.checkers.verdict import INVALID
 from splitbrain.history.history import History
 from splitbrain.history.op import Op
 
@@ -297,3 +299,42 @@ def _find_applied_twice(observer: Call, key: _Key) -> Finding | None:
         f"{when(last_write.last)}, and {_observation_text(observer)} saw it again"
     )
     return Finding("write-applied-twice", text, (origins[0], first_read, last_write, observer))
+
+
+def contradiction(calls: Calls, model: Model) -> Outcome | None:
+    """Invalid, with the calls that prove it; None if there is no such contradiction."""
+    if model.family != "register":
+        return None
+    first_writes: dict[Any, Call] = {}
+    last_writes: dict[Any, Call] = {}
+    writes: list[Call] = []
+    for call in calls:
+        kind = call.action[0]
+        if kind == "append":
+            return None
+        if kind in ("write", "cas"):
+            value = call.action[-1]
+            first_writes.setdefault(value, call)
+            if value not in last_writes or call.end > last_writes[value].end:
+                last_writes[value] = call
+            if not call.crashed:
+                writes.append(call)
+    begins = [write.begin for write in writes]
+    first_to_end = soonest_ends(writes)
+    for call in calls:
+        if call.action[0] not in ("read", "cas") or call.crashed:
+            continue
+        value = call.action[1]
+        origin = first_writes.get(value)
+        if value != model.init() and (origin is None or origin.begin > call.end):
+            return _invalid(call, origin)
+        last_write = last_writes.get(value)
+        i = 0 if last_write is None else bisect_right(begins, last_write.end)
+        if i < len(writes) and first_to_end[i].end < call.begin:
+            return _invalid(call, last_write, first_to_end[i])
+    return None
+
+
+def _invalid(*calls: Call | None) -> Outcome:
+    numbers = sorted({call.number for call in calls if call is not None})
+    return Outcome(verdict=INVALID, engine="plain", blamed=tuple(numbers))

@@ -32,8 +32,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
 from splitbrain.checkers.budget import Budget
-from splitbrain.checkers.linearizable.classify import classify
-from splitbrain.checkers.linearizable.contradictions import contradiction
+from splitbrain.checkers.linearizable.classify import classify, contradiction
 from splitbrain.checkers.linearizable.longest_order import calls_until
 from splitbrain.checkers.linearizable.model import Model
 from splitbrain.checkers.linearizable.possible_states import (

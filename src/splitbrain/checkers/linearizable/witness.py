@@ -20,7 +20,7 @@ from collections.abc import Iterable, Sequence
 from typing import Any, Final
 
 from splitbrain.checkers.budget import Budget
-from splitbrain.checkers.linearizable.contradictions import contradiction
+from splitbrain.checkers.linearizable.classify import contradiction
 from splitbrain.checkers.linearizable.explain import call_picture
 from splitbrain.checkers.linearizable.longest_order import order_of
 from splitbrain.checkers.linearizable.model import Model, State
