@@ -42,12 +42,12 @@ from splitbrain.checkers.linearizable.model import (
     Model,
     make_model,
     observing_kinds,
+    require_same_keys,
 )
 from splitbrain.checkers.linearizable.model_contract import run_with_values, with_contract
 from splitbrain.checkers.linearizable.objects import OBJECTS
 from splitbrain.checkers.linearizable.prepare import Calls, Outcome, calls_of
 from splitbrain.checkers.linearizable.reference import check_reference
-from splitbrain.checkers.linearizable.responses import require_same_keys
 from splitbrain.checkers.linearizable.sequential_object import ANY
 from splitbrain.checkers.linearizable.version_order import (
     ascends,

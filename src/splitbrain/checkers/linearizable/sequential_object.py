@@ -25,8 +25,7 @@ from functools import cache, cached_property
 from types import CodeType, FunctionType
 from typing import Any, Final, NoReturn
 
-from splitbrain.checkers.linearizable.model import NIL, Action, State
-from splitbrain.checkers.linearizable.responses import excerpt
+from splitbrain.checkers.linearizable.model import NIL, Action, State, excerpt
 from splitbrain.checkers.result_text import show, unknown_function
 from splitbrain.errors import RequestError
 from splitbrain.history.edn_data import KeyedMap, edn_text

@@ -24,9 +24,15 @@ from typing import Any, cast
 import msgspec
 
 from splitbrain.checkers.budget import Budget
-from splitbrain.checkers.linearizable.model import NIL, Action, Model, State, observing_kinds
+from splitbrain.checkers.linearizable.model import (
+    NIL,
+    Action,
+    Model,
+    State,
+    is_acknowledgement,
+    observing_kinds,
+)
 from splitbrain.checkers.linearizable.prepare import Call, Calls, Outcome, events_of
-from splitbrain.checkers.linearizable.responses import is_acknowledgement
 from splitbrain.checkers.linearizable.sequential_object import ANY
 from splitbrain.checkers.linearizable.wgl import check_wgl
 from splitbrain.checkers.result_text import anomaly, key_prefix

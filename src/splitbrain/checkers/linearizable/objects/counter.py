@@ -8,8 +8,10 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from splitbrain.checkers.linearizable.model import Action, NilReads, State
-from splitbrain.checkers.linearizable.responses import (
+from splitbrain.checkers.linearizable.model import (
+    Action,
+    NilReads,
+    State,
     is_acknowledgement,
     is_refusal,
     require_no_argument,

@@ -11,8 +11,9 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from splitbrain.checkers.linearizable.model import Action, State
-from splitbrain.checkers.linearizable.responses import (
+from splitbrain.checkers.linearizable.model import (
+    Action,
+    State,
     excerpt,
     is_acknowledgement,
     is_echo,

@@ -5,8 +5,14 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final
 
-from splitbrain.checkers.linearizable.model import Action, NilReads, State
-from splitbrain.checkers.linearizable.responses import is_refusal, succeeded, unusable
+from splitbrain.checkers.linearizable.model import (
+    Action,
+    NilReads,
+    State,
+    is_refusal,
+    succeeded,
+    unusable,
+)
 from splitbrain.checkers.linearizable.sequential_object import ANY, BundledObject
 from splitbrain.errors import BadOperation
 from splitbrain.history.history import History, freeze

@@ -12,15 +12,16 @@ from collections import Counter
 from collections.abc import Iterable, Sequence
 from typing import Any
 
-from splitbrain.checkers.linearizable.model import Action, State
-from splitbrain.checkers.linearizable.objects import queues as bag
-from splitbrain.checkers.linearizable.responses import (
+from splitbrain.checkers.linearizable.model import (
+    Action,
+    State,
     is_refusal,
     require_acknowledgement,
     require_no_argument,
     succeeded,
     unusable,
 )
+from splitbrain.checkers.linearizable.objects import queues as bag
 from splitbrain.checkers.linearizable.sequential_object import ANY, BundledObject
 from splitbrain.checkers.result_text import unknown_function
 from splitbrain.errors import BadOperation

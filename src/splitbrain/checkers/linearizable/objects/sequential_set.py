@@ -5,8 +5,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final
 
-from splitbrain.checkers.linearizable.model import Action, NilReads, State
-from splitbrain.checkers.linearizable.responses import (
+from splitbrain.checkers.linearizable.model import (
+    Action,
+    NilReads,
+    State,
     excerpt,
     is_acknowledgement,
     require_no_argument,
