@@ -10,11 +10,11 @@ from hypothesis import strategies as st
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.linearizable.checker import decide
 from splitbrain.checkers.linearizable.classify import contradiction
+from splitbrain.checkers.linearizable.explain import shrink
 from splitbrain.checkers.linearizable.jit import check_jit
 from splitbrain.checkers.linearizable.model import make_model
 from splitbrain.checkers.linearizable.prepare import calls_of, is_linearization
 from splitbrain.checkers.linearizable.reference import check_reference
-from splitbrain.checkers.linearizable.shrink import shrink
 from splitbrain.checkers.linearizable.synthetic import Shape, broken, synthetic
 from splitbrain.checkers.linearizable.zones import check_zones
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID

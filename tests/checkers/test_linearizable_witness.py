@@ -3,10 +3,10 @@
 import pytest
 
 from splitbrain.checkers.linearizable.checker import LinearizableChecker
+from splitbrain.checkers.linearizable.explain import renumbered
 from splitbrain.checkers.linearizable.longest_order import keeps_order
 from splitbrain.checkers.linearizable.prepare import calls_of
 from splitbrain.checkers.linearizable.reference import check_reference
-from splitbrain.checkers.linearizable.shrink import renumbered
 from splitbrain.checkers.linearizable.synthetic import Shape, synthetic
 from splitbrain.checkers.linearizable.witness import witness
 from splitbrain.checkers.linearizable.zones import zones_apply, zones_order
