@@ -31,7 +31,6 @@ from typing import Any, Final
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.result_text import LISTED_MAX, anomaly
 from splitbrain.checkers.transactions.evidence import dumps_of
-from splitbrain.checkers.transactions.naming import Naming
 from splitbrain.checkers.transactions.order import (
     late_starts,
     lawful,
@@ -40,7 +39,7 @@ from splitbrain.checkers.transactions.order import (
     plain_reads,
     sentence,
 )
-from splitbrain.checkers.transactions.reads import FOREVER, Reads, judge_reads
+from splitbrain.checkers.transactions.reads import FOREVER, Naming, Reads, judge_reads
 from splitbrain.checkers.transactions.timelines import Timelines
 from splitbrain.checkers.transactions.transactions import (
     Gathered,
