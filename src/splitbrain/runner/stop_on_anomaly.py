@@ -24,7 +24,7 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.test import Recorder, Test
 from splitbrain.contracts.workload import Workload
 from splitbrain.errors import RequestError, SplitbrainError
-from splitbrain.history.growing import GrowingFile
+from splitbrain.history.jsonl import GrowingFile
 from splitbrain.history.op import NEMESIS, Op
 from splitbrain.runner import catalog as catalogs
 from splitbrain.runner.pool import WorkerProcess, requests_of

@@ -23,8 +23,8 @@ from splitbrain.checkers.bands import value_of
 from splitbrain.checkers.invariants import BROKEN
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import SplitbrainError
-from splitbrain.history.growing import GrowingFile
 from splitbrain.history.history import UNPAIRED_EVENTS, renumbered
+from splitbrain.history.jsonl import GrowingFile
 from splitbrain.history.op import NEMESIS, Op
 from splitbrain.results.bands import Application, bands_of
 from splitbrain.results.report.frame import OUTCOMES
