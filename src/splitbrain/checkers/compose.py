@@ -34,8 +34,7 @@ from splitbrain.checkers.verdict import (
 )
 from splitbrain.errors import HarnessError, RequestError, mistake_in, whose
 from splitbrain.history.history import History
-from splitbrain.history.op import NEMESIS, Op
-from splitbrain.history.writable import unwritable
+from splitbrain.history.op import NEMESIS, Op, unwritable
 
 _SHOWN_MAX = 200
 

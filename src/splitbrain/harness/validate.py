@@ -16,8 +16,7 @@ from splitbrain.contracts.fault import Proof
 from splitbrain.contracts.generator import PENDING, Context, Emit, Generator
 from splitbrain.contracts.workload import Client
 from splitbrain.errors import HarnessError, whose
-from splitbrain.history.op import NEMESIS, Op
-from splitbrain.history.writable import unwritable
+from splitbrain.history.op import NEMESIS, Op, unwritable
 
 _CLIENT_TYPES = ("ok", "fail", "info")
 _CLIENT_METHODS = ("open", "setup", "invoke", "teardown", "close")

@@ -49,3 +49,15 @@ class Op(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False
     node: str | None = None
     error: str | None = None
     ext: Mapping[str, Any] | None = None
+
+
+_ENCODE = msgspec.json.Encoder().encode
+
+
+def unwritable(name: str, value: Any) -> str | None:
+    """Why ``value``, called ``name``, cannot be written; None if it can."""
+    try:
+        _ENCODE(value)
+    except (TypeError, ValueError, OverflowError, RecursionError) as exc:
+        return f"{name} cannot be written as JSON ({exc})"
+    return None
