@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 from click.testing import Result
 
-from splitbrain.history import copies
+from splitbrain.history import text as copies
 
 Invoke = Callable[..., Result]
 

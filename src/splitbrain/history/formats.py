@@ -14,7 +14,6 @@ import msgspec
 
 from splitbrain.env.nesting import refuse_deep_nesting
 from splitbrain.errors import MalformedFile, RequestError, UnknownName
-from splitbrain.history.copies import plain_file
 from splitbrain.history.edn import gather_edn
 from splitbrain.history.edn_ops import unmarked
 from splitbrain.history.event_order import FileEvents, OrderedEvents, order_events
@@ -32,7 +31,7 @@ from splitbrain.history.jepsen_text import (
 from splitbrain.history.jsonl import gather
 from splitbrain.history.op import Op
 from splitbrain.history.plume import START, gather_plume, without_real_time
-from splitbrain.history.text import head_of
+from splitbrain.history.text import head_of, plain_file
 
 PLUME: Final = "plume"
 _KV_LINE: Final = re.compile(r"\{:process\b.*:f :(?:get|put|append)\b.*:key ")

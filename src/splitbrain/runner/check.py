@@ -25,12 +25,12 @@ from splitbrain.history.contradictions import (
     Contradiction,
     find_contradictions,
 )
-from splitbrain.history.copies import plain_file
 from splitbrain.history.event_order import Order, OrderedEvents
 from splitbrain.history.formats import Recorded
 from splitbrain.history.history import History
 from splitbrain.history.jepsen_store import find_test, latest_test
 from splitbrain.history.op import Op
+from splitbrain.history.text import plain_file
 from splitbrain.results.runs import (
     StoredRun,
     is_run,
