@@ -17,7 +17,7 @@ from splitbrain.errors import MalformedFile, RequestError, UnknownName
 from splitbrain.history.edn import gather_edn
 from splitbrain.history.edn_ops import unmarked
 from splitbrain.history.event_order import FileEvents, OrderedEvents, order_events
-from splitbrain.history.foreign_times import find_time_field, set_times
+from splitbrain.history.foreign_json import find_time_field, set_times
 from splitbrain.history.history import History
 from splitbrain.history.independent import recognise_tuples, split_tuples
 from splitbrain.history.jepsen_text import (

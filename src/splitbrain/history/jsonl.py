@@ -26,8 +26,12 @@ import msgspec
 from splitbrain.env.nesting import DEPTH_MAX, NestedTooDeeply, check_json_depth
 from splitbrain.errors import HostError, MalformedFile
 from splitbrain.history.event_order import FileEvents, LineAt, order_events
-from splitbrain.history.foreign_json import gather_foreign, value_start
-from splitbrain.history.foreign_times import find_time_field, set_times
+from splitbrain.history.foreign_json import (
+    find_time_field,
+    gather_foreign,
+    set_times,
+    value_start,
+)
 from splitbrain.history.history import History
 from splitbrain.history.op import Op
 from splitbrain.history.text import read_utf8, utf8_of
