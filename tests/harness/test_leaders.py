@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from splitbrain.harness import leaders
+from splitbrain.harness import setup as leaders
 from splitbrain.results.report.roles import leader_terms
 
 
