@@ -31,7 +31,6 @@ from splitbrain.contracts.spec import ScheduledFault
 from splitbrain.contracts.test import Recorder, Test
 from splitbrain.contracts.testbed import NodeCrash, RunInfo
 from splitbrain.errors import HarnessError, SplitbrainError
-from splitbrain.harness.catch_up import catch_up_rounds
 from splitbrain.harness.context import thread_bit
 from splitbrain.harness.generator.choice import any_of
 from splitbrain.harness.generator.lift import DONE, concat, lift
@@ -42,6 +41,7 @@ from splitbrain.harness.interpreter import Done, Interpreter, Invoke, Pseudo, Wa
 from splitbrain.harness.phases import (
     Campaign,
     Until,
+    catch_up_rounds,
     lateness_ns,
     limit_rate,
     scheduled_faults,
