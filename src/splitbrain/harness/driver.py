@@ -44,11 +44,11 @@ from splitbrain.harness.phases import (
     catch_up_rounds,
     lateness_ns,
     limit_rate,
+    make_script,
     scheduled_faults,
     without_rate,
 )
 from splitbrain.harness.plugin_errors import MistakeDetector
-from splitbrain.harness.script import make_script
 from splitbrain.harness.setup import Interrupted, Setup
 from splitbrain.harness.workers import NemesisWorker, Worker, one_line
 from splitbrain.history.op import NEMESIS, Op
