@@ -8,7 +8,7 @@ import msgspec
 import pytest
 
 from splitbrain.errors import Definite, HarnessError, mistake_in
-from splitbrain.harness.plugin_errors import is_permanent
+from splitbrain.harness.validate import is_permanent
 from splitbrain.history.op import Op
 from splitbrain.workloads.clients import KvClient
 

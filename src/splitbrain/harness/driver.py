@@ -48,8 +48,8 @@ from splitbrain.harness.phases import (
     scheduled_faults,
     without_rate,
 )
-from splitbrain.harness.plugin_errors import MistakeDetector
 from splitbrain.harness.setup import Interrupted, Setup
+from splitbrain.harness.validate import MistakeDetector
 from splitbrain.harness.workers import NemesisWorker, Worker, one_line
 from splitbrain.history.op import NEMESIS, Op
 

@@ -20,12 +20,12 @@ import msgspec
 from splitbrain.contracts.nemesis import Nemesis
 from splitbrain.contracts.workload import Client
 from splitbrain.errors import UNTOLD, Definite, HarnessError, Undecodable, Undetermined
-from splitbrain.harness.plugin_errors import mistake_ext
 from splitbrain.harness.validate import (
     check_awaitable,
     check_client,
     check_client_answer,
     check_nemesis_answer,
+    mistake_ext,
 )
 from splitbrain.history.op import Op
 

@@ -37,8 +37,7 @@ from splitbrain.contracts.fault import Fault, Proof
 from splitbrain.contracts.test import World
 from splitbrain.env.random import Stream
 from splitbrain.errors import HarnessError, whose
-from splitbrain.harness.plugin_errors import is_permanent
-from splitbrain.harness.validate import short_repr
+from splitbrain.harness.validate import is_permanent, short_repr
 from splitbrain.nemesis import schedulable
 from splitbrain.nemesis.base import (
     Act,

@@ -48,7 +48,7 @@ from splitbrain.errors import (
     Undetermined,
     Unsupported,
 )
-from splitbrain.harness.plugin_errors import mistake_ext
+from splitbrain.harness.validate import mistake_ext
 from splitbrain.history.op import Op
 from splitbrain.workloads.clients import SessionClient, close_session, of_kind
 from splitbrain.workloads.txn_keys import FINAL
