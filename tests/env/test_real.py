@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from splitbrain.env.control_verbs import LinkCounts, Verbs
+from splitbrain.env.control import LinkCounts, Verbs
 from splitbrain.env.real import RealEnv
 
 

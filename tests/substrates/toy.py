@@ -20,8 +20,7 @@ from typing import Any
 import msgspec
 
 from splitbrain.env import Env
-from splitbrain.env.control import ControlServer
-from splitbrain.env.control_verbs import LinkCounts, Verbs
+from splitbrain.env.control import ControlServer, LinkCounts, Verbs
 from splitbrain.env.real import RealEnv, crash
 
 

@@ -53,8 +53,7 @@ from splitbrain.cluster.rpc.tikv_methods import METHODS
 from splitbrain.cluster.rpc.transport import PeerTransport
 from splitbrain.cluster.storage.records import CorruptLog
 from splitbrain.env import Shell
-from splitbrain.env.control import ControlServer
-from splitbrain.env.control_verbs import Verbs
+from splitbrain.env.control import ControlServer, Verbs
 from splitbrain.env.nesting import decode_record
 from splitbrain.env.real import RealEnv, crash, reuse_large_blocks
 from splitbrain.errors import RequestError, SplitbrainError

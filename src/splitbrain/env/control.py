@@ -22,12 +22,18 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import errno
+import os
 import stat
+import time
 from collections.abc import Awaitable, Callable, Mapping
 from pathlib import Path
-from typing import Any
+from typing import Any, Literal, Protocol, TypeVar
 
 import msgspec
+
+from splitbrain.env.random import Random
+from splitbrain.env.real import RealEnv
 
 MAX_PATH_BYTES = 100
 """The path of a Unix socket can have about 107 bytes on Linux, and fewer on other systems."""
@@ -174,3 +180,215 @@ async def control_call(
     if response.error is not None:
         raise ValueError(response.error)
     return response.ok or {}
+
+
+class LinkCounts(msgspec.Struct, frozen=True, kw_only=True):
+    """Counts one node's messages to and from one peer since its process started.
+
+    Attributes:
+        sent: messages to the peer, including those dropped.
+        dropped: messages that were not written, because the link was down or the queue was full.
+        connected: there is a connection to the peer, as far as this node knows.
+        received: messages that arrived from the peer.
+        duplicates: messages that arrived more than once (never over one TCP connection).
+        reordered: messages that arrived after one that was sent later.
+        lateness_ns: sum of the received messages' transit times, if both nodes are on one machine.
+    """
+
+    sent: int = 0
+    dropped: int = 0
+    connected: bool = False
+    received: int = 0
+    duplicates: int = 0
+    reordered: int = 0
+    lateness_ns: int = 0
+
+
+class Links(Protocol):
+    """A node's links to its peers; an unknown peer is a ValueError."""
+
+    def probe_send(self, to: str, nonce: int, wait_s: float) -> bool:
+        """Send a one-way probe now (True), or later if the link comes up within ``wait_s`` (False)."""
+
+    def probe_seen(self, nonce: int) -> int | None:
+        """When a probe arrived here, on the machine's monotonic clock; None if it has not."""
+
+    async def echo(self, to: str, timeout_s: float) -> float | None:
+        """The round trip time to a peer in milliseconds; None if it timed out."""
+
+    def counts(self) -> Mapping[str, LinkCounts]:
+        """The counts for each peer."""
+
+
+T = TypeVar("T")
+
+
+class _Strobe(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    delta_ns: int
+    period_ns: int
+
+
+class _ClockSet(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    offset_ns: int | None = None
+    rate: float | None = None
+    strobe: _Strobe | None = None
+    reset: bool = False
+
+
+class _DiskSlow(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    extra_ms: float
+
+
+class _DiskFail(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    error: Literal["EIO", "ENOSPC"] | None
+
+
+class _Tear(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    seed: int
+
+
+class _ProbeSend(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    to: str
+    nonce: int
+    wait_s: float = 0.5
+
+
+class _ProbeSeen(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    nonce: int
+
+
+class _Echo(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    to: str
+    timeout_s: float | None = None
+    timeout_ms: float | None = None
+
+
+class Verbs:
+    """Handles the requests to one node's control socket.
+
+    Args:
+        env: the node's environment, with its shell attached.
+        links: carries the node's messages.
+    """
+
+    def __init__(self, env: RealEnv, links: Links) -> None:
+        self._env = env
+        self._links = links
+        self._verbs: dict[str, Callable[[Mapping[str, Any]], Awaitable[Mapping[str, Any]]]] = {
+            "ping": self._ping,
+            "status": self._status,
+            "clock-read": self._clock_read,
+            "clock-set": self._clock_set,
+            "disk-slow": self._disk_slow,
+            "disk-fail": self._disk_fail,
+            "disk-seen": self._disk_seen,
+            "disk-counts": self._disk_counts,
+            "tear": self._tear,
+            "probe-send": self._probe_send,
+            "probe-seen": self._probe_seen,
+            "echo": self._echo,
+            "link-counts": self._link_counts,
+        }
+
+    async def handle(self, verb: str, arguments: Mapping[str, Any]) -> Mapping[str, Any]:
+        """Run ``verb``; raises ValueError if the request is invalid."""
+        handler = self._verbs.get(verb)
+        if handler is not None:
+            return await handler(arguments)
+        if self._env.shell is None:
+            raise ValueError(f"{verb!r}: the node has not started yet; try again")
+        return self._env.shell.control(verb, arguments)
+
+    async def _ping(self, _: Mapping[str, Any]) -> Mapping[str, Any]:
+        return {"pid": os.getpid(), "node": self._env.node}
+
+    async def _status(self, _: Mapping[str, Any]) -> Mapping[str, Any]:
+        return self._env.shell.status() if self._env.shell is not None else {"role": "starting"}
+
+    async def _clock_read(self, _: Mapping[str, Any]) -> Mapping[str, Any]:
+        clock = self._env.real_clock
+        return {
+            "monotonic_ns": clock.monotonic_ns(),
+            "wall_ns": clock.wall_ns(),
+            "base_monotonic_ns": time.monotonic_ns(),
+        }
+
+    async def _clock_set(self, arguments: Mapping[str, Any]) -> Mapping[str, Any]:
+        change = _convert("clock-set", arguments, _ClockSet)
+        clock = self._env.real_clock
+        if change.reset:
+            clock.reset()
+        if change.rate is not None:
+            clock.drift(change.rate)
+        if change.strobe is not None:
+            clock.strobe(change.strobe.delta_ns, change.strobe.period_ns)
+        if change.offset_ns is not None:
+            clock.jump(change.offset_ns)
+        return await self._clock_read({})
+
+    async def _disk_slow(self, arguments: Mapping[str, Any]) -> Mapping[str, Any]:
+        extra_ms = _convert("disk-slow", arguments, _DiskSlow).extra_ms
+        if extra_ms < 0:
+            raise ValueError(f"disk-slow: extra_ms {extra_ms} must not be negative")
+        self._env.real_disk.extra_ms = extra_ms
+        return {"extra_ms": extra_ms}
+
+    async def _disk_fail(self, arguments: Mapping[str, Any]) -> Mapping[str, Any]:
+        error = _convert("disk-fail", arguments, _DiskFail).error
+        self._env.real_disk.error = None if error is None else getattr(errno, error)
+        return {"error": error}
+
+    async def _disk_seen(self, _: Mapping[str, Any]) -> Mapping[str, Any]:
+        return self._env.metered_disk.sync_counts()
+
+    async def _disk_counts(self, _: Mapping[str, Any]) -> Mapping[str, Any]:
+        return msgspec.structs.asdict(self._env.real_disk.counts())
+
+    async def _tear(self, arguments: Mapping[str, Any]) -> Mapping[str, Any]:
+        seed = _convert("tear", arguments, _Tear).seed
+        stream = Random(seed).stream("tear", self._env.node)
+        return self._env.real_disk.tear(stream)
+
+    async def _probe_send(self, arguments: Mapping[str, Any]) -> Mapping[str, Any]:
+        probe = _convert("probe-send", arguments, _ProbeSend)
+        at_ns = time.monotonic_ns()
+        sent = self._links.probe_send(probe.to, probe.nonce, probe.wait_s)
+        return {"sent": sent, "at_ns": at_ns}
+
+    async def _probe_seen(self, arguments: Mapping[str, Any]) -> Mapping[str, Any]:
+        at_ns = self._links.probe_seen(_convert("probe-seen", arguments, _ProbeSeen).nonce)
+        return {"seen": at_ns is not None, "at_ns": at_ns}
+
+    async def _echo(self, arguments: Mapping[str, Any]) -> Mapping[str, Any]:
+        echo = _convert("echo", arguments, _Echo)
+        timeout_s = echo.timeout_s
+        if timeout_s is None:
+            timeout_s = 1.0 if echo.timeout_ms is None else echo.timeout_ms / 1000
+        round_trip_ms = await self._links.echo(echo.to, timeout_s)
+        if round_trip_ms is None:
+            raise ValueError(f"echo: nothing came back from {echo.to} within {timeout_s} s")
+        return {"round_trip_ms": round_trip_ms, "ms": round_trip_ms}
+
+    async def _link_counts(self, _: Mapping[str, Any]) -> Mapping[str, Any]:
+        counts = self._links.counts()
+        return {
+            "sent": {peer: count.sent for peer, count in counts.items()},
+            "dropped": {peer: count.dropped for peer, count in counts.items()},
+            "connected": {peer: count.connected for peer, count in counts.items()},
+            "received": {
+                peer: {
+                    "received": count.received,
+                    "duplicates": count.duplicates,
+                    "reordered": count.reordered,
+                    "lateness_ns": count.lateness_ns,
+                }
+                for peer, count in counts.items()
+            },
+        }
+
+
+def _convert(verb: str, arguments: Mapping[str, Any], kind: type[T]) -> T:
+    try:
+        return msgspec.convert(arguments, kind)
+    except msgspec.ValidationError as error:
+        raise ValueError(f"{verb}: {error}") from error

@@ -41,7 +41,7 @@ from typing import Any
 import msgspec
 
 from splitbrain.cluster import messages as m
-from splitbrain.env.control_verbs import LinkCounts
+from splitbrain.env.control import LinkCounts
 from splitbrain.env.real import crash
 
 MAGIC = b"minitikv"
@@ -99,7 +99,7 @@ def record(content: bytes) -> bytes:
 
 
 class PeerTransport:
-    """Implements :class:`splitbrain.env.Transport` and :class:`splitbrain.env.control_verbs.Links`.
+    """Implements :class:`splitbrain.env.Transport` and :class:`splitbrain.env.control.Links`.
 
     Args:
         node: this node's name.

@@ -1,4 +1,4 @@
-"""Slow syncs, failing syncs and a full disk; the same faults as in ``env.control_verbs``.
+"""Slow syncs, failing syncs and a full disk; the same faults as in ``env.control``.
 
 - ``extra_ms``: each sync of changed bytes takes that much longer.  Meanwhile the whole disk waits.
 - ``EIO``: a sync of unsynced bytes fails.  As with Linux, it fails once: the next one succeeds, but
