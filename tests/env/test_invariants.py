@@ -16,8 +16,15 @@ from splitbrain.cluster.store import states
 from splitbrain.cluster.store.reads import SafeTimestamps
 from splitbrain.cluster.store.store import Store
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.env.invariants import Agreement, Condition, Frontier, Privilege, Succession
-from splitbrain.env.places import Visits, watch
+from splitbrain.env.places import (
+    Agreement,
+    Condition,
+    Frontier,
+    Privilege,
+    Succession,
+    Visits,
+    watch,
+)
 from splitbrain.results.anomalies import findings
 from splitbrain.results.report.advice import advice_for
 from splitbrain.runner import catalog as catalogs

@@ -1,4 +1,4 @@
-"""Invariants of transactions over all regions; see :mod:`splitbrain.env.invariants`.
+"""Invariants of transactions over all regions; see :mod:`splitbrain.env.places`.
 
 The simulator has a :class:`Database`, which gets every write as soon as the first replica has applied
 it, as if there were one store that never fails.  Each reply and each decision of the real stores is
@@ -52,7 +52,7 @@ from splitbrain.cluster.mvcc.records import (
 )
 from splitbrain.cluster.mvcc.service import commit_ts_by_txn
 from splitbrain.cluster.storage.columns import Column, Write
-from splitbrain.env.invariants import Agreement, Condition
+from splitbrain.env.places import Agreement, Condition
 
 OUTCOME = Agreement(
     "two-outcomes",

@@ -1,4 +1,4 @@
-"""Invariants of the placement driver's members; see :mod:`splitbrain.env.invariants`."""
+"""Invariants of the placement driver's members; see :mod:`splitbrain.env.places`."""
 
 from __future__ import annotations
 
@@ -6,8 +6,7 @@ from collections.abc import Iterable
 
 from splitbrain.cluster.pd.state import PdState
 from splitbrain.cluster.raft.invariants import GroupInvariants
-from splitbrain.env.invariants import Agreement, Condition, Frontier, Succession
-from splitbrain.env.places import watched
+from splitbrain.env.places import Agreement, Condition, Frontier, Succession, watched
 
 RAFT = GroupInvariants("pd-", "the placement driver")
 ENTRY = Agreement(

@@ -22,7 +22,7 @@ from splitbrain.cluster.messages.pd_types import GcBarrier, StoreState
 from splitbrain.cluster.pd.cluster import Cluster
 from splitbrain.cluster.pd.regions import RegionInfo
 from splitbrain.env import Transport
-from splitbrain.env.invariants import Mark
+from splitbrain.env.places import Mark
 
 PD_MESSAGES = frozenset({*get_args(pd.PdRequest), pd.PdRaftBatch})
 """The messages for PD, in a process that also runs a store."""

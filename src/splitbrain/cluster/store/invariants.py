@@ -1,4 +1,4 @@
-"""Invariants of a region's replicas; see :mod:`splitbrain.env.invariants`.
+"""Invariants of a region's replicas; see :mod:`splitbrain.env.places`.
 
 Replicas need not have the same state at the same index, because each one collects garbage and deletes
 ranges independently; see ``states``.
@@ -14,8 +14,7 @@ from splitbrain.cluster.raft.core import Raft
 from splitbrain.cluster.raft.invariants import GroupInvariants, Member
 from splitbrain.cluster.storage.commands import Batch, DataCommand, DeleteRange
 from splitbrain.cluster.store.regions import members
-from splitbrain.env.invariants import Agreement, Condition, Frontier, Mark
-from splitbrain.env.places import watched
+from splitbrain.env.places import Agreement, Condition, Frontier, Mark, watched
 
 RAFT = GroupInvariants("", "region {}")
 ACKNOWLEDGED = Frontier(

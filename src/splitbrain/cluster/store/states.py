@@ -15,8 +15,7 @@ from splitbrain.cluster.mvcc.service import live_items
 from splitbrain.cluster.storage.columns import Column, Columns
 from splitbrain.cluster.storage.commands import DataCommand, DeleteRange, execute
 from splitbrain.cluster.store.views import RegionView
-from splitbrain.env.invariants import Agreement
-from splitbrain.env.places import watched
+from splitbrain.env.places import Agreement, watched
 
 STATE = Agreement(
     "different-states",
