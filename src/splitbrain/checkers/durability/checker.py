@@ -14,7 +14,7 @@ system of one node that returns a later write, as it has no replica to wait for.
 
 from __future__ import annotations
 
-from collections import Counter
+import collections
 from collections.abc import Iterator, Mapping
 from typing import Any, Final, Literal, NamedTuple
 
@@ -55,7 +55,7 @@ class DurabilityChecker:
         missing = list(_missing_writes(ledger))
         lost = [entry for entry in missing if entry.status == "lost"]
         undecided = sum(entry.status == "undecided" for entry in missing)
-        lagging = Counter(str(m.read.invoke.node) for m in missing if m.status == "lagging")
+        lagging = collections.Counter(str(m.read.invoke.node) for m in missing if m.status == "lagging")
         acknowledged = sum(bool(w.end) for key in ledger.keys.values() for w in key.writes)
         unread = ledger.unread_keys()
         stats: dict[str, Any] = {"acknowledged": acknowledged}

@@ -72,4 +72,3 @@ class GCounter(PnCounter):
             raise bad_value(invoke, "0 or more (--model pn-counter allows negative adds)")
 
 
-FILE_MODELS = {"g-counter": GCounter, "pn-counter": PnCounter}

@@ -190,4 +190,6 @@ FILE_MODELS = {
     "set-full": SetFull,
     "g-set": GrowOnlySet,
     "broadcast": Broadcast,
+    "g-counter": GCounter,
+    "pn-counter": PnCounter,
 }

@@ -21,7 +21,6 @@ from splitbrain.checkers.linearizable.model import (
     succeeded,
     unusable,
 )
-from splitbrain.checkers.linearizable.objects import queues as bag
 from splitbrain.checkers.linearizable.sequential_object import ANY, BundledObject
 from splitbrain.checkers.result_text import unknown_function
 from splitbrain.errors import BadOperation
@@ -35,14 +34,14 @@ Bag = tuple[Layer, ...]
 """Empty if nothing can be left."""
 
 
-def put(bag: Bag, element: Any) -> Bag:
+def bag_put(bag: Bag, element: Any) -> Bag:
     """The bag with one more element, which no earlier dequeue can have taken."""
     if bag and bag[-1][1] == 0:
         return (*bag[:-1], (_with_count(bag[-1][0], element, 1), 0))
     return (*bag, (frozenset({(element, 1)}), 0))
 
 
-def take(bag: Bag, element: Any) -> Bag | None:
+def bag_take(bag: Bag, element: Any) -> Bag | None:
     """The bag without the element; None if it cannot be there.
 
     Of equal elements the newest is taken, because the fewest unknown dequeues can have taken it.
@@ -55,7 +54,7 @@ def take(bag: Bag, element: Any) -> Bag | None:
     return None
 
 
-def take_any(bag: Bag) -> Bag:
+def bag_take_any(bag: Bag) -> Bag:
     """The bag after one more unknown dequeue, which finds nothing in an empty one."""
     if not bag:
         return ()
@@ -189,17 +188,17 @@ class UnorderedQueue(FifoQueue):
     def init(self) -> State:
         state: Bag = ()
         for element in self.first_elements():
-            state = bag.put(state, element)
+            state = bag_put(state, element)
         return state
 
     def step(self, state: Any, action: Action) -> State | None:
         """The states are bags: a dequeue of unknown outcome may have taken any element."""
         f, element, result = action
         if f == "enqueue":
-            return bag.put(state, element)
+            return bag_put(state, element)
         if result is None:
             return None if state else state
-        return bag.take_any(state) if result is ANY else bag.take(state, result)
+        return bag_take_any(state) if result is ANY else bag_take(state, result)
 
 
 class PriorityQueue(FifoQueue):
@@ -223,12 +222,12 @@ class PriorityQueue(FifoQueue):
             priority = _priority(element)
             i = bisect_left(state, priority, key=lambda entry: entry[0])
             has_priority = i < len(state) and state[i][0] == priority
-            elements = bag.put(state[i][1] if has_priority else (), element)
+            elements = bag_put(state[i][1] if has_priority else (), element)
             return (*state[:i], (priority, elements), *state[i + has_priority :])
         if result is None or not state:
             return state if not state and result in (None, ANY) else None
         priority, elements = state[0]
-        remaining = bag.take_any(elements) if result is ANY else bag.take(elements, result)
+        remaining = bag_take_any(elements) if result is ANY else bag_take(elements, result)
         if remaining is None:
             return None
         return ((priority, remaining), *state[1:]) if remaining else state[1:]

@@ -1,1 +1,1 @@
-"""The checkers of the workloads in ``systems.minitikv.workloads``.  Like all checkers, they are pure."""
+"""The checkers of the workloads in ``systems.minitikv.workloads``."""
