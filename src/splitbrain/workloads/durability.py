@@ -7,12 +7,15 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.checkers.durability.checker import (
+from splitbrain.checkers.durability.ledger import (
     DURABILITY,
+    Access,
+    DataType,
+    Durability,
     DurabilityChecker,
+    Elements,
     WithoutLaggingNodes,
 )
-from splitbrain.checkers.durability.ledger import Access, DataType, Durability, Elements
 from splitbrain.contracts.option import Options, option
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.workload import Workload
