@@ -8,7 +8,7 @@ import msgspec
 import pytest
 
 from splitbrain.checkers.budget import Budget
-from splitbrain.checkers.durability.ledger import Balance, KeyHistory, Register, Write
+from splitbrain.checkers.durability import Balance, KeyHistory, Register, Write
 from splitbrain.checkers.isolation.checker import ListAppendChecker, RwRegisterChecker
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import System

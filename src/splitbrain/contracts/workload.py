@@ -7,7 +7,7 @@ from typing import Any, Final, Literal, Protocol, TypeVar
 
 import msgspec
 
-from splitbrain.checkers.durability.ledger import Durability
+from splitbrain.checkers.durability import Durability
 from splitbrain.checkers.transactions.evidence import Footprint
 from splitbrain.checkers.verdict import Checker
 from splitbrain.contracts.generator import Generator

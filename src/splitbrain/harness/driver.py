@@ -22,7 +22,7 @@ from typing import Any
 import msgspec
 
 from splitbrain.checkers.bands import MARKED
-from splitbrain.checkers.durability.ledger import Ledger
+from splitbrain.checkers.durability import Ledger
 from splitbrain.checkers.earned import OVERDUE
 from splitbrain.checkers.invariants import BROKEN
 from splitbrain.contracts.generator import Generator

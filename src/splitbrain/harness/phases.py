@@ -7,7 +7,7 @@ from typing import Any, Final
 
 import msgspec
 
-from splitbrain.checkers.durability.ledger import Ledger
+from splitbrain.checkers.durability import Ledger
 from splitbrain.contracts.generator import PENDING, Context, Emit, Generator
 from splitbrain.contracts.spec import ScheduledFault, ScriptedOperation
 from splitbrain.harness.context import CLIENTS, NEMESIS_ONLY, thread_bit

@@ -17,7 +17,7 @@ import msgspec
 
 from splitbrain.checkers.budget import Budget, BudgetExhausted
 from splitbrain.checkers.compose import Except, compose
-from splitbrain.checkers.durability.ledger import DURABILITY
+from splitbrain.checkers.durability import DURABILITY
 from splitbrain.checkers.earned import Earned, Expectation
 from splitbrain.checkers.invariants import InvariantChecker, breaks_invariants
 from splitbrain.checkers.kinds import NODE_INVARIANTS, REPLICAS

@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Any
 
 from splitbrain.checkers.bank import BankChecker
-from splitbrain.checkers.durability.ledger import Access, Balance
+from splitbrain.checkers.durability import Access, Balance
 from splitbrain.contracts.option import MOST, option
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.workload import Txn, Workload

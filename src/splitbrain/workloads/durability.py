@@ -7,7 +7,7 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.checkers.durability.ledger import (
+from splitbrain.checkers.durability import (
     DURABILITY,
     Access,
     DataType,

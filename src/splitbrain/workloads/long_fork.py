@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from splitbrain.checkers.durability.ledger import Access, Register
+from splitbrain.checkers.durability import Access, Register
 from splitbrain.checkers.long_fork import LongForkChecker
 from splitbrain.contracts.option import MOST, Options, option
 from splitbrain.contracts.spec import TestSpec

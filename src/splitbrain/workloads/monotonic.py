@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from splitbrain.checkers.durability.ledger import ANY_VALUE, Access, Counter, Register
+from splitbrain.checkers.durability import ANY_VALUE, Access, Counter, Register
 from splitbrain.checkers.monotonic import MonotonicChecker
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.workload import Txn, Workload

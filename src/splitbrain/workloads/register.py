@@ -22,7 +22,7 @@ from typing import Any
 import msgspec
 
 from splitbrain.checkers.convergence import ConvergenceChecker
-from splitbrain.checkers.durability.ledger import Register
+from splitbrain.checkers.durability import Register
 from splitbrain.checkers.linearizable.checker import LinearizableChecker
 from splitbrain.checkers.linearizable.model import make_model
 from splitbrain.checkers.staleness import StalenessChecker

@@ -19,7 +19,7 @@ from typing import Any, Final
 
 import msgspec
 
-from splitbrain.checkers.durability.ledger import Access, Register
+from splitbrain.checkers.durability import Access, Register
 from splitbrain.checkers.snapshots import SnapshotChecker, VersionedChecker
 from splitbrain.checkers.transactions.evidence import Footprint
 from splitbrain.checkers.verdict import Checker

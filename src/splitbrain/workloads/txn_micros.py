@@ -18,7 +18,7 @@ from typing import Any, Final
 
 import msgspec
 
-from splitbrain.checkers.durability.ledger import Access, Elements, Register
+from splitbrain.checkers.durability import Access, Elements, Register
 from splitbrain.checkers.isolation.checker import (
     IsolationChecker,
     ListAppendChecker,

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from splitbrain.checkers.durability.ledger import Access, Register
+from splitbrain.checkers.durability import Access, Register
 from splitbrain.checkers.write_skew import WriteSkewChecker
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.workload import Txn, Workload

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from typing import Any, Final, Self
 
 from splitbrain.checkers.budget import Budget
-from splitbrain.checkers.durability.ledger import DataType, Elements, Register, count_missing
+from splitbrain.checkers.durability import DataType, Elements, Register, count_missing
 from splitbrain.checkers.isolation.judge import (
     Judge,
     ListJudge,
