@@ -1,6 +1,6 @@
-"""Checkers judge histories.  They are pure and bounded, and say *unknown* where they cannot decide.
+"""Checkers decide whether a history is valid.  They are pure and bounded, and may answer *unknown*.
 
-verdict: the result of a checker.  budget: its limits of time and memory.  compose: several checkers
-as one.  linearizable: does one order explain all operations?  stats: counts.  node_crash: unexpected
-exits.
+``verdict`` has the result of a checker, ``budget`` its limits of time and memory, and ``compose`` runs
+several checkers as one.  ``linearizable``, ``isolation`` and ``transactions`` are the large checkers.
+``file_models`` applies the checkers of workloads to history files.
 """

@@ -226,7 +226,16 @@ def inside(spans: Sequence[tuple[int, int]], begin_ns: int, end_ns: int) -> bool
 
 
 def phase_marks(history: History) -> Mapping[str, int]:
-    """When each phase first began, in ns; history files of other tools have no phases."""
+    """When each phase first began, in ns; history files of other tools have no phases.
+
+    The driver marks the start of each phase with an event of the nemesis's process: ``main`` (clients
+    and faults), ``heal`` (faults only, no client operations), ``final`` (clients only) and ``end``.
+
+    >>> from splitbrain.history.op import Op
+    >>> mark = Op(process=NEMESIS, type="info", f="phase", value={"phase": "main"}, time_ns=7)
+    >>> phase_marks(History([mark]))
+    {'main': 7}
+    """
     marks: dict[str, int] = {}
     for op in history:
         if op.process == NEMESIS and op.f == "phase":

@@ -1,7 +1,19 @@
-"""The writes of a history, and what each node returned in the final reads.
+"""Durability: every acknowledged write must be in the final reads, whatever the isolation level.
 
-The harness keeps a ledger during the run, to decide which reads to repeat.  The checker builds another
-one from the stored history, so the verdict still follows from the history alone.
+Levels without real time, such as serializable, allow a read to miss any write.  A database that loses
+its last commits in a crash satisfies them, because the final reads can be ordered before those commits.
+So a run checks durability separately.
+
+The harness repeats such reads on every node until they stop changing for ``catch_up_s``.  A write that
+is still missing then is
+
+- *lost* if no node returns it;
+- *lost* if a node is missing it but returns a write that began after it was acknowledged, because that
+  node is not simply behind;
+- otherwise on a *lagging* replica, which is no anomaly.
+
+If the history ends before the replicas had that much time, the verdict is unknown.  The exception is a
+system of one node that returns a later write, as it has no replica to wait for.
 """
 
 from __future__ import annotations
@@ -20,6 +32,9 @@ from splitbrain.checkers.transactions.transactions import OTHER
 from splitbrain.checkers.verdict import Anomaly, Checker, Result
 from splitbrain.history.history import History, freeze
 from splitbrain.history.op import NEMESIS, Op
+
+# --- data types -------------------------------------------------------------------------------
+
 
 ANY_VALUE: Final = object()
 """Stands for the unknown value of a write, such as an increment that timed out."""
@@ -55,7 +70,12 @@ class KeyHistory(msgspec.Struct, frozen=True):
 
 
 class DataType:
-    """Relates the value of a key to its writes."""
+    """Relates the value of a key to its writes.
+
+    A write counts as missing only if no outcome of the other writes explains the value.  Values that
+    are wrong in another way, such as one that was never written, are left to the workload's own
+    checker.
+    """
 
     tracks_nodes = False
 
@@ -186,6 +206,9 @@ def _elements(value: Any) -> set[Any]:
 
 def _last_begun(writes: Iterable[Write]) -> Write | None:
     return max(writes, key=lambda write: write.invoke.index, default=None)
+
+
+# --- the writes and final reads of a history --------------------------------------------------
 
 
 Access = Sequence[Any]
@@ -329,6 +352,9 @@ def count_missing(history: History, data_type: DataType) -> int:
     """How many writes were acknowledged before the last read of their key, which is missing them.
 
     The operations must be well-formed transactions of micro-operations.
+
+    A file does not show when faults were healed, or whether replicas had time to catch up.  So the
+    count is reported beside the verdict, and does not change it.
     """
     keys: dict[Any, KeyHistory] = {}
     last_reads: dict[Any, tuple[Op, Any]] = {}
@@ -350,6 +376,9 @@ def count_missing(history: History, data_type: DataType) -> int:
         if key in keys
         for write in data_type.missing(keys[key], value)
     )
+
+
+# --- the verdict ------------------------------------------------------------------------------
 
 
 DURABILITY: Final = "durability"

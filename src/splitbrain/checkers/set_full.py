@@ -105,7 +105,32 @@ class Extra(msgspec.Struct, frozen=True, gc=False):
 
 
 class SetObservations:
-    """The elements and reads of one set, with the moments above.
+    """The elements and reads of one set, and which reads saw which element.
+
+    Elements of one set are added, never removed, and a read returns all of them.  Elements are
+    numbered by their first add, ok reads by their invocation.  For each element four moments are
+    computed:
+
+    ``known``         the event that first shows that it is in the set: the ok of an add, or the end
+                      of a read that saw it
+    ``last_present``  the last read, by invocation, that saw it
+    ``last_absent``   the last read, by invocation, that missed it, of those that ended after its
+                      first add began
+    ``first_seen``    the first read, by completion, that saw it
+
+    To look for every element in every read would take elements x reads steps.  Instead
+    ``last_absent`` is found by going through the reads from the last to the first with the elements
+    that all reads so far saw.  Those are at most the elements of the next read, plus those that it is
+    the first to miss, which are then finished.  The few elements whose add overlaps the read are
+    handled separately.
+
+    >>> h = History([Op(process=0, type="invoke", f="add", value=7),
+    ...              Op(process=0, type="ok", f="add", value=7),
+    ...              Op(process=0, type="invoke", f="read"),
+    ...              Op(process=0, type="ok", f="read", value=[])])
+    >>> observations = SetObservations(h, Budget())
+    >>> observations.known, observations.last_present, observations.last_absent
+    (array([1]), array([-1]), array([0]))
 
     Attributes:
         elements: by number, as in the ops.

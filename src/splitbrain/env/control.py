@@ -182,6 +182,9 @@ async def control_call(
     return response.ok or {}
 
 
+# --- the verbs --------------------------------------------------------------------------------
+
+
 class LinkCounts(msgspec.Struct, frozen=True, kw_only=True):
     """Counts one node's messages to and from one peer since its process started.
 
@@ -265,6 +268,29 @@ class _Echo(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 class Verbs:
     """Handles the requests to one node's control socket.
+
+        verb          arguments                       reply
+        ping                                          {pid, node}
+        status                                        Shell.status()
+        clock-read                                    {monotonic_ns, wall_ns, base_monotonic_ns}
+        clock-set     offset_ns | rate | reset |      like clock-read, after the change
+                      strobe {delta_ns, period_ns}
+        disk-slow     extra_ms                        {extra_ms}: each sync takes that much longer
+        disk-fail     error: EIO, ENOSPC or null      {error}: each write and sync fails with it
+        disk-seen                                     {syncs, sync_ns, errors, error}: see MeteredDisk
+        disk-counts                                   {appends, bytes, fsyncs, syncs, errors}
+        tear          seed                            {file, kept, lost}: see RealDisk.tear
+        probe-send    to, nonce, wait_s = 0.5         {sent, at_ns}: a one-way probe to a peer
+        probe-seen    nonce                           {seen, at_ns}
+        echo          to, timeout_s | timeout_ms      {round_trip_ms, ms}; an error if it timed out
+        link-counts                                   {sent: {peer: n}, received: {peer: {...}},
+                                                       dropped: {peer: n}, connected: {peer: bool}}
+        all others    are handled by Shell.control
+
+    ``offset_ns`` is added to the wall clock (jumps add up); with ``rate`` 0.1 both clocks run ten
+    percent fast.  Times of probes are those of the machine's CLOCK_MONOTONIC.  A probe to a peer
+    whose link is down waits up to ``wait_s`` for a connection (``sent`` is false then).  Probes and
+    echoes use the same connections as the node's ordinary messages.
 
     Args:
         env: the node's environment, with its shell attached.

@@ -1,8 +1,10 @@
-"""Rare states of a protocol, called *places*: simulations count them, and can time faults by them.
+"""What a simulation observes inside its nodes: rare states, called *places*, and invariants.
+
+Simulations count places, and can time faults by them.
 
 A core declares each place, and reports it in the branch where the state occurs:
 
-    TIE = Place("raft-election-tie", "the votes of an election are split, and nobody wins")
+    TIE = Place("election-tie", "the votes of an election are split, and nobody wins")
     ...
     TIE.reached()
 
@@ -12,6 +14,17 @@ node's callback.
 
 A place that is marked as a *moment* can trigger a fault.  The function that waits for it is called at
 once, in the middle of the node's callback, and so must not touch the node until that has returned.
+
+Invariants concern the whole cluster.  A core states what it does, and this module checks at once
+whether that contradicts the statements of other nodes, or of the same node before a restart:
+
+    ONE_LEADER = Agreement("two-leaders", "group {} has two leaders in term {}")
+    ...
+    ONE_LEADER.state((group, term), node)
+
+Outside simulation these calls return at once.  A violation becomes an event of the history, which the
+checker ``node-invariants`` reports.  It shows a mistake in the protocol at once, even if no client
+has noticed anything.
 """
 
 from __future__ import annotations
@@ -25,7 +38,7 @@ T = TypeVar("T")
 
 
 class Violation(NamedTuple):
-    """An invariant does not hold; see :mod:`splitbrain.env.places`."""
+    """An invariant does not hold."""
 
     invariant: str
     text: str
@@ -153,6 +166,9 @@ def watch(visits: Visits | None) -> None:
     _watched.visits = visits
 
 
+# --- invariants -------------------------------------------------------------------------------
+
+
 Mark: TypeAlias = tuple[Any, str]
 """A value, and the node that reached it."""
 
@@ -207,7 +223,7 @@ class Agreement(_Invariant):
 class Condition(_Invariant):
     """A node must have ensured a condition before it acts.
 
-    It is named after its violation: ``UNSAFE_COMMIT.unless(majority_has_it, (region, term))``.
+    It is named after its violation: ``UNSAFE_COMMIT.unless(majority_has_it, (group, term))``.
     """
 
     def unless(self, holds: bool, key: tuple[Hashable, ...], other: str = "") -> None:

@@ -4,5 +4,5 @@
 applies Jepsen's process semantics: given the time and the events, it says what to do and when.
 ``driver`` passes the operation to one of the ``workers``, whose client or nemesis carries it out, and
 records its completion.  ``setup`` opens what a test needs, ``phases`` has the driver's own generators,
-``validate`` and ``plugin_errors`` check what plug-ins return.
+and ``validate`` checks what plugins return.
 """

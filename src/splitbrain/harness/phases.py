@@ -1,4 +1,4 @@
-"""The driver's own generators: the main phase, the recovery, and faults at fixed times."""
+"""The driver's own generators: the main phase, scripts, scheduled faults and the recovery."""
 
 from __future__ import annotations
 
@@ -181,6 +181,9 @@ def scheduled_faults(schedule: Sequence[ScheduledFault], shift_ns: int = 0) -> G
     )
 
 
+# --- final reads of lagging replicas ----------------------------------------------------------
+
+
 _FIRST_PAUSE_S: Final = 0.05
 _LONGEST_PAUSE_S: Final = 1.0
 _PROGRESS_LIMIT_S: Final = 600.0
@@ -195,6 +198,9 @@ def catch_up_rounds(
     The caller carries out each round and passes its events to the ledger before it takes the next one.
     The rounds end when no read is missing a write, or when no read has returned anything new for the
     workload's ``catch_up_s``.
+
+    Final reads are repeated until replicas have caught up, so that a late write is not reported as
+    lost.
 
     Args:
         ledger: has followed the history so far.
@@ -221,6 +227,9 @@ def catch_up_rounds(
         if began_ns - ledger.progress_ns >= catch_up_ns or began_ns >= end_ns:
             return
         pause_s = min(max(2 * pause_s, _FIRST_PAUSE_S), _LONGEST_PAUSE_S)
+
+
+# --- scripted operations in place of the workload's random ones -------------------------------
 
 
 class Script(msgspec.Struct, frozen=True):

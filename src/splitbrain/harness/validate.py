@@ -332,6 +332,9 @@ def short_repr(value: Any, limit: int = 300) -> str:
     return text if len(text) <= limit else text[: limit - 1] + "…"
 
 
+# --- plugins that cannot work -----------------------------------------------------------------
+
+
 _PERMANENT_MISTAKE = re.compile(
     r".*?:\d+: (?:(?:NameError|ImportError|ModuleNotFoundError|NotImplementedError)\b"
     r"|AttributeError: (?!'NoneType')|TypeError: .*(?:positional|keyword) argument)"
@@ -368,6 +371,17 @@ class _FailureStreak(msgspec.Struct):
 
 class MistakeDetector:
     """Finds functions that always fail because of a programming error, from the completions of a run.
+
+    A misspelt method or a wrong SQL statement fails at every call, and looks to the checkers like a
+    system that never answers.  So exceptions that indicate a programming error are recorded with the
+    line of the plug-in that caused them.  Once it is certain that a function always fails there, the
+    run ends with a message like this:
+
+        client.py:18: AttributeError: 'Redis' object has no attribute 'gett'; each of 10 calls of read ...
+
+    A client that fails only sometimes is accepted: one success is enough, or an answer that the
+    workload expects, or a different error.  Some mistakes depend on the data (``int(None)`` for a key
+    that nobody has written yet); they count only if another function has succeeded on the same key.
 
     Args:
         functions: the functions that must succeed at least once.

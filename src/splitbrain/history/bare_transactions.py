@@ -19,7 +19,7 @@ from typing import Any, Final
 import msgspec
 
 from splitbrain.history.edn_ops import unmarked
-from splitbrain.history.event_order import FileEvents, ProcessNames
+from splitbrain.history.file_events import FileEvents, ProcessNames
 from splitbrain.history.history import Mispaired
 from splitbrain.history.op import NEMESIS, Op
 

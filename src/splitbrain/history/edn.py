@@ -36,7 +36,7 @@ from splitbrain.history.edn_ops import (
     quick_original_index,
     reindexed,
 )
-from splitbrain.history.event_order import FileEvents, ProcessNames, in_file_order
+from splitbrain.history.file_events import FileEvents, ProcessNames, in_file_order
 from splitbrain.history.history import History, Mispaired
 from splitbrain.history.independent import split_tuples
 from splitbrain.history.op import Op

@@ -16,7 +16,8 @@ from splitbrain.env.nesting import refuse_deep_nesting
 from splitbrain.errors import MalformedFile, RequestError, UnknownName
 from splitbrain.history.edn import gather_edn
 from splitbrain.history.edn_ops import unmarked
-from splitbrain.history.event_order import FileEvents, OrderedEvents, order_events
+from splitbrain.history.event_order import order_events
+from splitbrain.history.file_events import FileEvents, OrderedEvents
 from splitbrain.history.foreign_json import find_time_field, set_times
 from splitbrain.history.history import History
 from splitbrain.history.independent import recognise_tuples, split_tuples

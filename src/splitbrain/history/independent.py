@@ -20,7 +20,7 @@ from typing import Any, Final
 import msgspec
 
 from splitbrain.history.edn_ops import split_key, value_text
-from splitbrain.history.event_order import FileEvents
+from splitbrain.history.file_events import FileEvents
 from splitbrain.history.op import NEMESIS, Op
 
 _READS: Final = frozenset({"read", "get"})

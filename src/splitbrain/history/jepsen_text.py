@@ -29,7 +29,7 @@ import msgspec
 from splitbrain.errors import MalformedFile
 from splitbrain.history.edn_data import EdnError, EdnMap, Keyword, Reader
 from splitbrain.history.edn_ops import op_of_value, quick_op, value_text
-from splitbrain.history.event_order import FileEvents, ProcessNames
+from splitbrain.history.file_events import FileEvents, ProcessNames
 from splitbrain.history.op import Op
 from splitbrain.history.text import read_text
 

@@ -25,7 +25,8 @@ import msgspec
 
 from splitbrain.env.nesting import DEPTH_MAX, NestedTooDeeply, check_json_depth
 from splitbrain.errors import HostError, MalformedFile
-from splitbrain.history.event_order import FileEvents, LineAt, order_events
+from splitbrain.history.event_order import order_events
+from splitbrain.history.file_events import FileEvents, LineAt
 from splitbrain.history.foreign_json import (
     find_time_field,
     gather_foreign,
@@ -340,11 +341,12 @@ def _host_error(path: Path, verb: str, error: OSError) -> HostError:
 
 
 T = TypeVar("T")
-_BLOCK: Final = 1 << 22
 
 
 class GrowingFile(Generic[T]):
-    """The records of such a file, each once.
+    """Follows a file that is still being written, as ``tail -f`` does, and returns each record once.
+
+    Its last line may be incomplete; it is read once it has its newline.
 
     Args:
         path: of the file.

@@ -55,7 +55,13 @@ _ENCODE = msgspec.json.Encoder().encode
 
 
 def unwritable(name: str, value: Any) -> str | None:
-    """Why ``value``, called ``name``, cannot be written; None if it can."""
+    """Why ``value``, called ``name``, cannot be written; None if it can.
+
+    >>> unwritable("value", {"a": [1, None, "x"]}) is None
+    True
+    >>> unwritable("value", object())
+    'value cannot be written as JSON (Encoding objects of type object is unsupported)'
+    """
     try:
         _ENCODE(value)
     except (TypeError, ValueError, OverflowError, RecursionError) as exc:

@@ -19,7 +19,7 @@ from collections.abc import Iterator
 from typing import Any, Final, NamedTuple
 
 from splitbrain.errors import MalformedFile
-from splitbrain.history.event_order import FileEvents, Order, OrderedEvents
+from splitbrain.history.file_events import FileEvents, Order, OrderedEvents
 from splitbrain.history.history import History
 from splitbrain.history.jepsen_text import COMMENT
 from splitbrain.history.op import Op, OpType

@@ -6,7 +6,7 @@ import os
 from collections.abc import Callable
 
 from splitbrain.errors import MalformedFile
-from splitbrain.history.event_order import FileEvents, in_file_order
+from splitbrain.history.file_events import FileEvents, in_file_order
 from splitbrain.history.formats import gather_kv_text
 from splitbrain.history.history import History
 from splitbrain.history.jepsen_text import gather_etcd_log

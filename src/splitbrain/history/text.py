@@ -173,6 +173,9 @@ def _undecodable(
     return MalformedFile(path, line, f"is not UTF-8 text ({byte}); save it as UTF-8")
 
 
+# --- compressed files and pipes ---------------------------------------------------------------
+
+
 EXPANDED_BYTES_MAX: Final = 1 << 30
 EXPANSION_MAX: Final = 200
 """The limit on decompressed bytes per compressed byte.  Histories usually expand 5 to 30 times."""
@@ -198,6 +201,9 @@ class _Copy(msgspec.Struct, frozen=True):
 @contextlib.contextmanager
 def plain_file(path: str | os.PathLike[str]) -> Iterator[str | os.PathLike[str]]:
     """The path itself, or a temporary copy if it is a pipe or is compressed with gzip.
+
+    Readers need a file more than once.  A copy has the name of its original in messages, and line
+    numbers refer to the decompressed text.
 
     Raises:
         MalformedFile: the compressed data are truncated or damaged, or expand beyond the limits.

@@ -25,7 +25,7 @@ from splitbrain.history.contradictions import (
     Contradiction,
     find_contradictions,
 )
-from splitbrain.history.event_order import Order, OrderedEvents
+from splitbrain.history.file_events import Order, OrderedEvents
 from splitbrain.history.formats import Recorded
 from splitbrain.history.history import History
 from splitbrain.history.jepsen_store import find_test, latest_test

@@ -1,9 +1,10 @@
-"""``set``, ``set-full``, ``g-set`` and ``broadcast`` for files.
+"""File models of sets (``set``, ``set-full``, ``g-set``, ``broadcast``) and replicated counters.
 
     {:type :invoke, :f :add, :value 3}         Maelstrom's broadcast: :f :broadcast
     {:type :ok, :f :read, :value #{1 3}}
+    {:type :ok, :f :read, :value 17, :final? true}
 
-The checkers are imported when they are needed, because they load numpy.
+The checkers of sets are imported when they are needed, because they load numpy.
 """
 
 from __future__ import annotations
@@ -37,6 +38,12 @@ DEFAULT_WAIT_S: Final = 10.0
 
 def final_reads(history: History, wait_s: float | None, context: Context) -> FinalReads | None:
     """The final reads, with a note; None if the history has all that the run's checker needs.
+
+    Final reads must show every acknowledged add.  They are:
+
+    1. Reads marked ``:final?``, as Maelstrom writes them, unless a waiting time is given.
+    2. In a history with times, those that began the waiting time after the last add and the last fault.
+    3. In a history without times, each client's last read if it began after the last add.
 
     Raises:
         RequestError: a waiting time is given for a history without times.
@@ -242,3 +249,13 @@ class GCounter(PnCounter):
         super()._validate(invoke, ok)
         if invoke.f == "add" and invoke.value < 0:
             raise bad_value(invoke, "0 or more (--model pn-counter allows negative adds)")
+
+
+FILE_MODELS = {
+    "set": SetFull,
+    "set-full": SetFull,
+    "g-set": GrowOnlySet,
+    "broadcast": Broadcast,
+    "g-counter": GCounter,
+    "pn-counter": PnCounter,
+}

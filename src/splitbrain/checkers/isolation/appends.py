@@ -513,6 +513,9 @@ def shown(value: Any, most: int = 60) -> str:
     return text if len(text) <= most else f"{text[: most // 2]}...{text[-most // 2 :]}"
 
 
+# --- lost appends -----------------------------------------------------------------------------
+
+
 class _Read(NamedTuple):
     """A read of a key: when its transaction began, which one that was, and how much it saw."""
 
@@ -522,7 +525,28 @@ class _Read(NamedTuple):
 
 
 def lost_appends(appends: Appends, history: History) -> Iterator[Finding]:
-    """Each lost append once, with a transaction that shows it."""
+    """Each lost append once, with a transaction that shows it.
+
+    A read that misses an append may just be stale.  An append is lost if no later read shows it, and if
+    there is one of these proofs:
+
+    - there is only one node, so no lagging replica can have answered;
+    - a client appended to the same key later, and that append is there without the earlier one.
+
+    Levels without real time allow even that, as if the append were still to come.
+
+    >>> from splitbrain.history.op import Op
+    >>> def transaction(*micros):
+    ...     return [Op(process=0, type=end, f="txn", value=[*micros]) for end in ("invoke", "ok")]
+    >>> history = History([
+    ...     *transaction(["append", "x", 1]),
+    ...     *transaction(["append", "x", 2]),
+    ...     *transaction(["r", "x", [2]]),
+    ... ])
+    >>> for lost in lost_appends(gather_appends(history), history):
+    ...     print(lost.words)
+    {0} appended 1 to key x and was acknowledged before {1} began, whose append of 2 is there without it
+    """
     transactions = appends.transactions
     nodes = {history.at(transaction.invoke).node for transaction in transactions}
     only_node = nodes.pop() if len(nodes) == 1 else None

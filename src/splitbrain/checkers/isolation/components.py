@@ -1,4 +1,4 @@
-"""Strongly connected components of large graphs whose edges are columns.
+"""Strongly connected components and reachability in large graphs whose edges are columns.
 
     >>> import numpy as np
     >>> strong_components(5, np.array([0, 1, 2, 2, 3]), np.array([1, 2, 1, 3, 4])).tolist()
@@ -154,6 +154,9 @@ def _tarjan(begins: list[int], targets: list[int]) -> Ints:
     return np.asarray(component, np.int64)
 
 
+# --- reachability -----------------------------------------------------------------------------
+
+
 _BITS_MAX: Final = 1 << 31
 """About how many bits are in memory at once."""
 _COLUMNS_MAX: Final = 1 << 13
@@ -177,6 +180,11 @@ def sorted_vertices(size: int, source: Ints, target: Ints) -> list[int]:
 
 class Reach:
     """Answers which vertex reaches which, by a bit set for each vertex.
+
+    >>> source, target = np.array([0, 1, 3]), np.array([1, 2, 2])
+    >>> reach = Reach(4, source, target)
+    >>> reach.before(np.array([0, 2, 3]), np.array([2, 0, 1])).tolist()
+    [True, False, False]
 
     Attributes:
         cyclic: the graph has cycles, so nothing can be answered.

@@ -270,6 +270,9 @@ class _Reader:
         self._findings.append(Finding(kind, self._keys[key], txns, text))
 
 
+# --- the order of each client's transactions --------------------------------------------------
+
+
 class Sessions(msgspec.Struct, frozen=True, eq=False):
     """Sequences of transactions.
 

@@ -206,6 +206,9 @@ def _add_realtime_order(
 known = known_graph
 
 
+# --- orders that follow from monotonic access -------------------------------------------------
+
+
 ASSUMPTIONS: Final = {
     "process": "no client accesses an older version of a key than it had read or written before",
     "realtime": "no transaction accesses an older version of a key than one that was acknowledged "
@@ -217,7 +220,14 @@ _Visit = tuple[int, int, int, int]
 
 
 def assuming(registers: Registers, names: Collection[str]) -> Registers:
-    """The registers with the assumed version orders; cyclic orders become findings."""
+    """The registers with the assumed version orders; cyclic orders become findings.
+
+        process   no client accesses an older version of a key than it had read or written before
+        realtime  nobody accesses an older version than a transaction that was acknowledged before
+
+    A transaction enters a key at the version that it read or wrote first, and leaves it at the one
+    that it wrote last, or else read.
+    """
     pairs: set[tuple[int, int, int]] = set()
     for key, visits in groupby(_visits(registers), key=lambda visit: visit[0]):
         key_visits = list(visits)

@@ -65,48 +65,6 @@ from splitbrain.errors import BadOperation, RequestError, UnknownName
 from splitbrain.history.contradictions import with_refused_cas
 from splitbrain.history.history import History
 
-PROBED_MAX: Final = 1_000
-
-
-def observes_state(calls: Calls, model: Model) -> bool:
-    """Whether the result of some completed call could have contradicted the model."""
-    actions = (call.action for call in calls if not call.crashed)
-    observes = getattr(model, "observes", None)
-    if observes is not None:
-        return any(map(observes, actions))
-    try:
-        return _custom_model_observes(list(actions), model)
-    except (
-        RequestError
-    ):  # the model does not expect an action in some state, so it depends on it
-        return True
-
-
-def _custom_model_observes(actions: list[Action], model: Model) -> bool:
-    """Try each action at the start, after the earlier actions, and after itself."""
-    kinds = observing_kinds(model)
-    if any(action[0] in kinds for action in actions):
-        return True
-    state = first = model.init()
-    for action in actions[:PROBED_MAX]:
-        after, after_first = model.step(state, action), model.step(first, action)
-        if after is None or after_first is None or model.step(after, action) is None:
-            return True
-        if (after, after_first) == (state, first) and _has_result(action, nil_counts=True):
-            return True  # a read that is not declared as observing
-        state = after
-    return any(_has_result(action, nil_counts=False) for action in actions[PROBED_MAX:])
-
-
-def _has_result(action: Action, *, nil_counts: bool) -> bool:
-    if len(action) != 3:
-        return True
-    _, value, result = action
-    if value is None and result is None:
-        return nil_counts
-    return result is not ANY and result is not None and result != value
-
-
 SEARCHES: Final[Mapping[str, Callable[..., Outcome]]] = {
     "jit": check_jit,
     "wgl": check_wgl,
@@ -621,6 +579,51 @@ def file_checker(
     make_checker.__doc__ = words
     make_checker.__signature__ = inspect.Signature([*model_parameters.values(), *own_options])  # type: ignore[attr-defined]
     return make_checker
+
+
+# --- whether anything observes the state ------------------------------------------------------
+
+
+PROBED_MAX: Final = 1_000
+
+
+def observes_state(calls: Calls, model: Model) -> bool:
+    """Whether the result of some completed call could have contradicted the model."""
+    actions = (call.action for call in calls if not call.crashed)
+    observes = getattr(model, "observes", None)
+    if observes is not None:
+        return any(map(observes, actions))
+    try:
+        return _custom_model_observes(list(actions), model)
+    except (
+        RequestError
+    ):  # the model does not expect an action in some state, so it depends on it
+        return True
+
+
+def _custom_model_observes(actions: list[Action], model: Model) -> bool:
+    """Try each action at the start, after the earlier actions, and after itself."""
+    kinds = observing_kinds(model)
+    if any(action[0] in kinds for action in actions):
+        return True
+    state = first = model.init()
+    for action in actions[:PROBED_MAX]:
+        after, after_first = model.step(state, action), model.step(first, action)
+        if after is None or after_first is None or model.step(after, action) is None:
+            return True
+        if (after, after_first) == (state, first) and _has_result(action, nil_counts=True):
+            return True  # a read that is not declared as observing
+        state = after
+    return any(_has_result(action, nil_counts=False) for action in actions[PROBED_MAX:])
+
+
+def _has_result(action: Action, *, nil_counts: bool) -> bool:
+    if len(action) != 3:
+        return True
+    _, value, result = action
+    if value is None and result is None:
+        return nil_counts
+    return result is not ANY and result is not None and result != value
 
 
 CHECKERS = {"linearizable": LinearizableChecker}

@@ -301,8 +301,25 @@ def _find_applied_twice(observer: Call, key: _Key) -> Finding | None:
     return Finding("write-applied-twice", text, (origins[0], first_read, last_write, observer))
 
 
+# --- violations that two or three calls prove -------------------------------------------------
+
+
 def contradiction(calls: Calls, model: Model) -> Outcome | None:
-    """Invalid, with the calls that prove it; None if there is no such contradiction."""
+    """Invalid, with the calls that prove it; None if there is no such contradiction.
+
+    A read, or a successful cas, observed a value although
+
+    - nobody had begun to write it by then; or
+    - every write of it had ended before another write began, which itself ended before the observer
+      began: the other write replaced the value, and nothing restores it.
+
+    O(n log n), however many calls are concurrent.  Such a contradiction proves that the calls are not
+    linearizable; without one they may or may not be.  So this is tried on keys that are too hard for
+    the first round of the engines.
+
+        p0  |-write 1-|                              |-read 1-|
+        p1              |-write 2-|   |-write 3-|                     2 or 3, and never 1
+    """
     if model.family != "register":
         return None
     first_writes: dict[Any, Call] = {}

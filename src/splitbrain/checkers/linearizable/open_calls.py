@@ -164,6 +164,17 @@ def complete_order(
 
     ``changes`` has the numbers of the calls that took effect at each step, between its begins and its
     end, in order.
+
+    The result extends the order of the calls that changed the register to a linearization.
+
+    Reads take effect as soon as they fit.  The other writes were never observed: each stands just
+    before a write that replaced its value while it was open, or where the register had that value
+    already.
+
+        p0  |-write 1-|
+        p1     |-write 2-----|       changes: write 1, write 2
+        p2   |-write 3-|             linearization: write 3, write 1, read 1, write 2
+        p3       |-read 1-|
     """
     changing_numbers = {number for numbers in changes.values() for number in numbers}
     order: list[int] = []

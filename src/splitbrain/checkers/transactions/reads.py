@@ -192,6 +192,9 @@ def _read_at(txn: Transaction, step: Step) -> int:
     return FOREVER if txn.foot.isolation == "read-committed" else txn.foot.read_ts
 
 
+# --- kinds of wrong reads ---------------------------------------------------------------------
+
+
 COMPARED_MAX: Final = 2000
 """How many wrong reads are compared to classify one."""
 
@@ -205,7 +208,33 @@ def who(txn: Transaction) -> str:
 
 
 class Naming:
-    """Classifies wrong reads by everything that is known about the history."""
+    """Classifies wrong reads by everything that is known about the history.
+
+    The kind is the first of these that applies:
+
+        internal              the read contradicts an earlier write of its own transaction
+        insert-over-value     an insert succeeded although the key existed
+        intermediate-read     the writer of the value overwrote it before it committed
+        aborted-read          the writer of the value never committed, as the stores show
+        failed-write-visible  the same without a dump that shows it: perhaps the reported failure is wrong
+        future-read           the value was committed after the read's timestamp
+        fractured-read        the reader saw other writes of a transaction, but not this one
+        half-transaction      this write of an acknowledged transaction is lost; others of it exist
+        lost-write            the write that should have been visible is lost
+        commit-below-read     the write was committed after the read began, with an older timestamp
+        stale-read            the value was overwritten before
+        garbage-read          nobody wrote the value
+
+    A write is **lost** if the final dump misses it, or if two reads missed it that began after it was
+    acknowledged, unless a later read saw it.
+
+    **Commit below a read.**  If the writer was still running when a read began, and nobody had seen
+    any of its writes, the read was correct when it was made.  The commit broke the snapshot: its
+    timestamp was too low, or the read ignored a lock that it had to wait for.
+
+    **Past or future?**  A value may have been committed twice, before and after the read's timestamp.
+    Other wrong reads, first those of the same transaction, decide which version was read.
+    """
 
     def __init__(
         self, transactions: Sequence[Transaction], lines: Timelines, reads: Reads

@@ -1,4 +1,4 @@
-"""When operations happen: stagger, delay, sleep, cycle_times, cache.
+"""When operations happen: stagger, delay, sleep, cycle_times, cache, synchronize, phases, then.
 
 To delay an operation, a generator offers it with a time in the future.  The interpreter waits until
 then, and asks again if an event comes first.

@@ -1,4 +1,4 @@
-"""First in, first out: decides queues of distinct elements in O(n log n).
+"""Decides FIFO queues of distinct elements in O(n log n), and unordered ones by ``unordered_order``.
 
 The history is linearizable if and only if
 
@@ -37,10 +37,184 @@ from splitbrain.checkers.linearizable.distinct.contents import (
 from splitbrain.checkers.linearizable.prepare import OPEN, Call, Calls, drain_steps
 
 
+def queue_order(calls: Calls) -> list[Call] | None:
+    """A linearization; None if an element was enqueued twice.
+
+    Raises:
+        Contradictory: there is none.
+    """
+    contents = contents_of(calls, "enqueue")
+    if contents is None:
+        return None
+    elements, takes = (
+        contents.elements,
+        contents.unknown_takes[: len(contents.other_puts)],
+    )
+    other_elements = [
+        make_element(put, take) for put, take in zip_longest(contents.other_puts, takes)
+    ]
+    try:
+        _check_order(elements + other_elements)
+        points = empty_points(elements + other_elements, contents.empty_takes)
+    except Contradictory as contradiction:
+        raise explain_unknown_takes(contradiction, contents) from None
+    if any(drain_steps(calls)):
+        return drained_order(elements + other_elements, contents.empty_takes, fifo=True)
+    last_needed = max(
+        [item.put.begin for item in elements] + [point for point, _ in points], default=-1
+    )
+    other_elements = [
+        item if item.inside_from < last_needed else make_element(item.put, None)
+        for item in other_elements
+    ]
+    first, *following = split_elements(elements + other_elements, points)
+    order = _calls_in_order(_fifo_order(first), -1)
+    for part, (point, empty) in zip(following, points, strict=True):
+        order += [empty, *_calls_in_order(_fifo_order(part), point)]
+    return order
+
+
+def _check_order(elements: Sequence[Element]) -> None:
+    """Check rule 2, by the earliest end among the dequeues of all elements that came after each one.
+
+    Raises:
+        Contradictory: one of them was dequeued before the element.
+    """
+    by_begin = sorted(elements, key=lambda e: e.put.begin)
+    begins = [item.put.begin for item in by_begin]
+    first_to_leave = by_begin[-1:]
+    for item in reversed(by_begin):
+        first_to_leave.append(
+            item if item.gone_from < first_to_leave[-1].gone_from else first_to_leave[-1]
+        )
+    first_to_leave.reverse()
+    for item in elements:
+        i = bisect_right(begins, item.inside_from)
+        if i < len(by_begin) and first_to_leave[i].gone_from < item.inside_until:
+            other = first_to_leave[i]
+            assert other.take is not None, "it is gone"
+            end = "never" if item.take is None else f"only {origin(item.take)}"
+            raise Contradictory(
+                f"{item.name} was enqueued before {other.name}, but {other.name} was dequeued "
+                f"{origin(other.take)}, and {item.name} {end}",
+                *item.calls,
+                *other.calls,
+            )
+
+
+def _fifo_order(elements: Sequence[Element]) -> list[Element]:
+    """The elements in an order in which they can be enqueued and dequeued.
+
+    Next comes the one whose calls began first among those whose enqueue can precede all that remain.
+    """
+    by_begin = sorted(elements, key=lambda e: e.put.begin)
+    by_end = sorted(range(len(by_begin)), key=lambda n: by_begin[n].inside_from)
+    is_placed = [False] * len(by_begin)
+    waiting: list[tuple[int, int]] = []
+    order: list[Element] = []
+    next_to_begin = 0
+    for first in by_end:
+        while not is_placed[first]:
+            horizon = by_begin[first].inside_from
+            while (
+                next_to_begin < len(by_begin) and by_begin[next_to_begin].put.begin <= horizon
+            ):
+                item = by_begin[next_to_begin]
+                heappush(waiting, (max(item.put.begin, item.inside_until), next_to_begin))
+                next_to_begin += 1
+            _, number = heappop(waiting)
+            is_placed[number] = True
+            order.append(by_begin[number])
+    return order
+
+
+def _calls_in_order(elements: Sequence[Element], begin: int) -> list[Call]:
+    """The calls of the elements, each as soon as it has begun and its turn has come."""
+    last_put = last_take = begin
+    points: list[tuple[int, bool, int, Call]] = []
+    for rank, item in enumerate(elements):
+        last_put = max(last_put, item.put.begin)
+        points.append((last_put, False, rank, item.put))
+        if item.take is not None:
+            last_take = max(last_take, last_put, item.take.begin)
+            points.append((last_take, True, rank, item.take))
+    points.sort(key=lambda point: point[:3])
+    return [call for *_, call in points]
+
+
+# --- unordered queues -------------------------------------------------------------------------
+
+
+def unordered_order(calls: Calls) -> list[Call] | None:
+    """A linearization; None if an element was enqueued twice.
+
+    The history is linearizable if and only if each element was taken once, and not before it was put
+    in, and each dequeue that found nothing has a point at which nothing was certainly inside
+    (``contents``).  A dequeue of unknown outcome takes the element whose enqueue ended first, as in a
+    FIFO queue.
+
+    Raises:
+        Contradictory: there is none.
+    """
+    contents = contents_of(calls, "enqueue")
+    if contents is None:
+        return None
+    elements, takes = (
+        contents.elements,
+        contents.unknown_takes[: len(contents.other_puts)],
+    )
+    other_elements = [
+        make_element(put, take) for put, take in zip_longest(contents.other_puts, takes)
+    ]
+    try:
+        points = empty_points(elements + other_elements, contents.empty_takes)
+    except Contradictory as contradiction:
+        raise explain_unknown_takes(contradiction, contents) from None
+    if any(drain_steps(calls)):
+        return drained_order(elements + other_elements, contents.empty_takes, fifo=False)
+    last_point = points[-1][0] if points else -1
+    other_elements = [
+        item if item.inside_from < last_point else make_element(item.put, None)
+        for item in other_elements
+    ]
+    order: list[Call] = []
+    begin = -1
+    for part, (point, empty) in zip(
+        split_elements(elements + other_elements, points), [*points, (0, None)], strict=True
+    ):
+        placements = []
+        for item in part:
+            put_event = max(begin, item.put.begin)
+            placements.append((put_event, 0, item.put))
+            if item.take is not None:
+                placements.append((max(put_event, item.take.begin), 1, item.take))
+        placements.sort(key=lambda placement: placement[:2])
+        order += [call for *_, call in placements]
+        if empty is not None:
+            order.append(empty)
+            begin = point
+    return order
+
+
+# --- queues with drains -----------------------------------------------------------------------
+
+
 def drained_order(
     elements: Sequence[Element], empty_takes: Sequence[Call], *, fifo: bool
 ) -> list[Call]:
     """A linearization of the calls of these elements and of the dequeues that found nothing.
+
+    A drain is a sequence of dequeues that share one interval and take effect in their order
+    (``prepare``).  Intervals alone cannot express that order, so the elements are placed one at a time:
+
+    - An element is *ready* once the previous dequeue of its drain is placed.  In a FIFO queue its
+      enqueue must also have begun before every remaining enqueue ended.
+    - A dequeue that found nothing is placed as soon as all remaining calls can follow it.
+    - Otherwise the next element is the ready one whose calls had both begun first.
+
+    Suppose that a linearization has some set of elements before a call.  While one of them remains,
+    one of them is ready, so the rule never picks an element that began later than all of them.
+    Therefore the rule finds a linearization whenever there is one.
 
     Raises:
         Contradictory: there is none.
@@ -172,154 +346,3 @@ class _Placement:
             take,
             *calls.values(),
         )
-
-
-def queue_order(calls: Calls) -> list[Call] | None:
-    """A linearization; None if an element was enqueued twice.
-
-    Raises:
-        Contradictory: there is none.
-    """
-    contents = contents_of(calls, "enqueue")
-    if contents is None:
-        return None
-    elements, takes = (
-        contents.elements,
-        contents.unknown_takes[: len(contents.other_puts)],
-    )
-    other_elements = [
-        make_element(put, take) for put, take in zip_longest(contents.other_puts, takes)
-    ]
-    try:
-        _check_order(elements + other_elements)
-        points = empty_points(elements + other_elements, contents.empty_takes)
-    except Contradictory as contradiction:
-        raise explain_unknown_takes(contradiction, contents) from None
-    if any(drain_steps(calls)):
-        return drained_order(elements + other_elements, contents.empty_takes, fifo=True)
-    last_needed = max(
-        [item.put.begin for item in elements] + [point for point, _ in points], default=-1
-    )
-    other_elements = [
-        item if item.inside_from < last_needed else make_element(item.put, None)
-        for item in other_elements
-    ]
-    first, *following = split_elements(elements + other_elements, points)
-    order = _calls_in_order(_fifo_order(first), -1)
-    for part, (point, empty) in zip(following, points, strict=True):
-        order += [empty, *_calls_in_order(_fifo_order(part), point)]
-    return order
-
-
-def _check_order(elements: Sequence[Element]) -> None:
-    """Check rule 2, by the earliest end among the dequeues of all elements that came after each one.
-
-    Raises:
-        Contradictory: one of them was dequeued before the element.
-    """
-    by_begin = sorted(elements, key=lambda e: e.put.begin)
-    begins = [item.put.begin for item in by_begin]
-    first_to_leave = by_begin[-1:]
-    for item in reversed(by_begin):
-        first_to_leave.append(
-            item if item.gone_from < first_to_leave[-1].gone_from else first_to_leave[-1]
-        )
-    first_to_leave.reverse()
-    for item in elements:
-        i = bisect_right(begins, item.inside_from)
-        if i < len(by_begin) and first_to_leave[i].gone_from < item.inside_until:
-            other = first_to_leave[i]
-            assert other.take is not None, "it is gone"
-            end = "never" if item.take is None else f"only {origin(item.take)}"
-            raise Contradictory(
-                f"{item.name} was enqueued before {other.name}, but {other.name} was dequeued "
-                f"{origin(other.take)}, and {item.name} {end}",
-                *item.calls,
-                *other.calls,
-            )
-
-
-def _fifo_order(elements: Sequence[Element]) -> list[Element]:
-    """The elements in an order in which they can be enqueued and dequeued.
-
-    Next comes the one whose calls began first among those whose enqueue can precede all that remain.
-    """
-    by_begin = sorted(elements, key=lambda e: e.put.begin)
-    by_end = sorted(range(len(by_begin)), key=lambda n: by_begin[n].inside_from)
-    is_placed = [False] * len(by_begin)
-    waiting: list[tuple[int, int]] = []
-    order: list[Element] = []
-    next_to_begin = 0
-    for first in by_end:
-        while not is_placed[first]:
-            horizon = by_begin[first].inside_from
-            while (
-                next_to_begin < len(by_begin) and by_begin[next_to_begin].put.begin <= horizon
-            ):
-                item = by_begin[next_to_begin]
-                heappush(waiting, (max(item.put.begin, item.inside_until), next_to_begin))
-                next_to_begin += 1
-            _, number = heappop(waiting)
-            is_placed[number] = True
-            order.append(by_begin[number])
-    return order
-
-
-def _calls_in_order(elements: Sequence[Element], begin: int) -> list[Call]:
-    """The calls of the elements, each as soon as it has begun and its turn has come."""
-    last_put = last_take = begin
-    points: list[tuple[int, bool, int, Call]] = []
-    for rank, item in enumerate(elements):
-        last_put = max(last_put, item.put.begin)
-        points.append((last_put, False, rank, item.put))
-        if item.take is not None:
-            last_take = max(last_take, last_put, item.take.begin)
-            points.append((last_take, True, rank, item.take))
-    points.sort(key=lambda point: point[:3])
-    return [call for *_, call in points]
-
-
-def unordered_order(calls: Calls) -> list[Call] | None:
-    """A linearization; None if an element was enqueued twice.
-
-    Raises:
-        Contradictory: there is none.
-    """
-    contents = contents_of(calls, "enqueue")
-    if contents is None:
-        return None
-    elements, takes = (
-        contents.elements,
-        contents.unknown_takes[: len(contents.other_puts)],
-    )
-    other_elements = [
-        make_element(put, take) for put, take in zip_longest(contents.other_puts, takes)
-    ]
-    try:
-        points = empty_points(elements + other_elements, contents.empty_takes)
-    except Contradictory as contradiction:
-        raise explain_unknown_takes(contradiction, contents) from None
-    if any(drain_steps(calls)):
-        return drained_order(elements + other_elements, contents.empty_takes, fifo=False)
-    last_point = points[-1][0] if points else -1
-    other_elements = [
-        item if item.inside_from < last_point else make_element(item.put, None)
-        for item in other_elements
-    ]
-    order: list[Call] = []
-    begin = -1
-    for part, (point, empty) in zip(
-        split_elements(elements + other_elements, points), [*points, (0, None)], strict=True
-    ):
-        placements = []
-        for item in part:
-            put_event = max(begin, item.put.begin)
-            placements.append((put_event, 0, item.put))
-            if item.take is not None:
-                placements.append((max(put_event, item.take.begin), 1, item.take))
-        placements.sort(key=lambda placement: placement[:2])
-        order += [call for *_, call in placements]
-        if empty is not None:
-            order.append(empty)
-            begin = point
-    return order

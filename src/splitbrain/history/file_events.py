@@ -1,0 +1,146 @@
+"""The events of a file as a reader returns them, before ``event_order`` puts them in order."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Sequence
+from typing import Final
+
+import msgspec
+
+from splitbrain.errors import MalformedFile
+from splitbrain.history.history import History, Mispaired
+from splitbrain.history.op import NEMESIS, Op
+
+LineAt = Callable[[int], int | None]
+
+
+def renumbered(op: Op, index: int) -> Op:
+    """The op with another index; mutated if it had none, because only the reader has seen it then."""
+    if op.index == -1:
+        msgspec.structs.force_setattr(op, "index", index)
+        return op
+    return msgspec.structs.replace(op, index=index)
+
+
+class FileEvents(msgspec.Struct, frozen=True, kw_only=True):
+    """The events of a file, in its order.
+
+    Attributes:
+        path: of the file, for messages.
+        ops: the events; ``index`` is -1 or the position in ``ops``.
+        line_at: returns the line number of the event at a position; None if it is unknown.
+        indexes: those in the file, -1 for none; None if there are none, or they equal the positions.
+        renumber: returns an event with another index.
+        notes: for the reader of the verdict, such as a dropped line.
+    """
+
+    path: str | os.PathLike[str]
+    ops: Sequence[Op]
+    line_at: LineAt
+    indexes: Sequence[int] | None = None
+    renumber: Callable[[Op, int], Op] = renumbered
+    notes: tuple[str, ...] = ()
+
+    def malformed(self, position: int, problem: str) -> MalformedFile:
+        """An error that names the event at ``position``."""
+        line = self.line_at(position)
+        prefix = "" if line is not None else f"operation {position + 1}: "
+        return MalformedFile(self.path, line, prefix + problem)
+
+
+class Order(msgspec.Struct, frozen=True, eq=False):
+    """The events in one possible order.
+
+    Attributes:
+        history: the events.
+        overlapping: None if operations overlap in ``history`` wherever they may have overlapped.
+            Else it returns a history in which they do, even consecutive operations of one client
+            within one tick.
+    """
+
+    history: History
+    overlapping: Callable[[], History] | None = None
+
+
+class OrderedEvents(msgspec.Struct, frozen=True, eq=False):
+    """All possible orders of the events of a file.
+
+    Attributes:
+        orders: one or two: by indexes and by times, if these contradict each other; or with the clocks
+            right before and after they were set back.
+        notes: for the reader of the verdict.
+        clocks_set_back: the clients whose times go back, and where; empty if there are none.
+        untimed: with ``clocks_set_back``, an order that ignores the times of those clients.
+    """
+
+    orders: tuple[Order, ...]
+    notes: tuple[str, ...] = ()
+    clocks_set_back: str = ""
+    untimed: Order | None = None
+
+    @property
+    def history(self) -> History:
+        return self.orders[0].history
+
+
+# --- processes ----------------------------------------------------------------------------------
+
+_TEMPORARY_NUMBERS: Final = -(1 << 40)
+"""Temporary process numbers start here, and descend."""
+
+
+class ProcessNames:
+    """Numbers for processes that have names.
+
+    Which numbers are free is known only at the end of the file, so until then they are temporary.
+    """
+
+    def __init__(self) -> None:
+        self._numbers: dict[str, int] = {}
+
+    def number(self, name: str) -> int:
+        """A temporary number for the name, until ``assign_numbers``."""
+        return self._numbers.setdefault(name, _TEMPORARY_NUMBERS - len(self._numbers))
+
+    def assign_numbers(self, ops: list[Op]) -> tuple[str, ...]:
+        """Replace the temporary numbers in the list by free ones; returns a note about them."""
+        if not self._numbers:
+            return ()
+        first = max([NEMESIS, *(op.process for op in ops)]) + 1
+        for position, op in enumerate(ops):
+            if op.process <= _TEMPORARY_NUMBERS:
+                number = first + _TEMPORARY_NUMBERS - op.process
+                ops[position] = msgspec.structs.replace(op, process=number)
+        names = list(self._numbers)[:5]
+        numbers = ", ".join(f"{name} is {first + number}" for number, name in enumerate(names))
+        ellipsis = " ..." if len(self._numbers) > len(names) else ""
+        return (f"processes with names got numbers: {numbers}{ellipsis}",)
+
+
+# --- order --------------------------------------------------------------------------------------
+
+
+def in_file_order(source: FileEvents) -> History:
+    """The history in the order of the file, without regard to indexes and times.
+
+    Raises:
+        MalformedFile: the events are no valid history.
+    """
+    return in_order(source, range(len(source.ops)))
+
+
+def in_order(source: FileEvents, positions: Sequence[int]) -> History:
+    """The history of the events at these positions of the file.
+
+    Raises:
+        MalformedFile: the events are no valid history.
+    """
+    ops, renumber = source.ops, source.renumber
+    try:
+        ordered = enumerate(map(ops.__getitem__, positions))
+        return History(
+            [op if op.index == index else renumber(op, index) for index, op in ordered]
+        )
+    except Mispaired as error:
+        raise source.malformed(positions[error.position], error.problem) from error
