@@ -25,7 +25,6 @@ from pathlib import Path
 from typing import Any, Final, TextIO
 
 from splitbrain.errors import HostError, MalformedFile
-from splitbrain.history.bare_transactions import NO_PROCESS, with_invocations, with_processes
 from splitbrain.history.edn_data import EdnError, Reader, Token, plain
 from splitbrain.history.edn_ops import (
     LINE,
@@ -36,7 +35,14 @@ from splitbrain.history.edn_ops import (
     quick_original_index,
     reindexed,
 )
-from splitbrain.history.file_events import FileEvents, ProcessNames, in_file_order
+from splitbrain.history.file_events import (
+    NO_PROCESS,
+    FileEvents,
+    ProcessNames,
+    in_file_order,
+    with_invocations,
+    with_processes,
+)
 from splitbrain.history.history import History, Mispaired
 from splitbrain.history.independent import split_tuples
 from splitbrain.history.op import Op

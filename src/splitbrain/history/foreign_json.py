@@ -22,9 +22,14 @@ from typing import Any, Final, cast
 import msgspec
 
 from splitbrain.errors import MalformedFile
-from splitbrain.history.bare_transactions import NO_PROCESS, with_invocations, with_processes
 from splitbrain.history.edn_ops import is_transaction
-from splitbrain.history.file_events import FileEvents, ProcessNames
+from splitbrain.history.file_events import (
+    NO_PROCESS,
+    FileEvents,
+    ProcessNames,
+    with_invocations,
+    with_processes,
+)
 from splitbrain.history.history import Mispaired
 from splitbrain.history.op import NEMESIS, Op, OpType
 from splitbrain.history.text import text_of
