@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from splitbrain.checkers.transactions.invariants import Inspection as Seen
-from splitbrain.checkers.transactions.records import (
+from splitbrain._compat.record_invariants import (
     TIME_INVARIANTS,
     InvariantResult,
     invariant_results,
 )
+from splitbrain.checkers.transactions.invariants import Inspection as Seen
 from splitbrain.history.history import History
 
 
