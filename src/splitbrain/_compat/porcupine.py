@@ -1,4 +1,4 @@
-"""Readers of Porcupine's test data, for programs that import them from here."""
+"""Released readers of Porcupine's test data; ``history.formats.read`` recognizes these files."""
 
 from __future__ import annotations
 

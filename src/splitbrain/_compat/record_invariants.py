@@ -1,4 +1,4 @@
-"""Kept for programs that import from here."""
+"""Released functions that listed the results of Percolator's invariants one by one."""
 
 from __future__ import annotations
 
@@ -48,3 +48,8 @@ def invariants(seen: Seen) -> Iterator[InvariantResult]:
         for entry in invariant_results(seen, History(()))
         if entry[0] not in TIME_INVARIANTS
     )
+
+
+def time_invariants(seen: Seen, history: History) -> Iterator[InvariantResult]:
+    """I6 to I8."""
+    return (entry for entry in invariant_results(seen, history) if entry[0] in TIME_INVARIANTS)

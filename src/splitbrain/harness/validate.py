@@ -377,7 +377,7 @@ class MistakeDetector:
     line of the plug-in that caused them.  Once it is certain that a function always fails there, the
     run ends with a message like this:
 
-        client.py:18: AttributeError: 'Redis' object has no attribute 'gett'; each of 10 calls of read ...
+        client.py:18: AttributeError: 'Redis' object has no attribute 'gett'; each of 10 calls ...
 
     A client that fails only sometimes is accepted: one success is enough, or an answer that the
     workload expects, or a different error.  Some mistakes depend on the data (``int(None)`` for a key

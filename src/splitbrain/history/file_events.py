@@ -147,6 +147,9 @@ def in_order(source: FileEvents, positions: Sequence[int]) -> History:
         raise source.malformed(positions[error.position], error.problem) from error
 
 
+# --- transactions without a process or an invocation ------------------------------------------
+
+
 NO_PROCESS: Final = -(1 << 60)
 """A temporary process number for events without a process."""
 
@@ -177,7 +180,20 @@ def with_processes(ops: Iterable[Op], names: ProcessNames) -> Iterator[Op]:
 
 
 def with_invocations(source: FileEvents) -> FileEvents:
-    """The same events, with invocations added if there are only completed transactions."""
+    """The same events, with invocations added if there are only completed transactions.
+
+    Elle's samples have transactions without a process or an invocation:
+
+        {:type :ok, :value [[:append :x 1] [:r :y [1]]]}
+        {:type :ok, :value [[:append :x 2] [:append :y 1]]}
+
+    A history needs both, so the reader adds what is missing:
+
+    - a transaction without ``:process`` gets a client of its own; if the file has its invocation, its
+      completion is the next event without a process;
+    - if there are only completions, each transaction begins as early as possible: after the previous
+      one of the same process, or at the start.
+    """
     if any(op.type == "invoke" for op in source.ops):
         return source
     if {op.f for op in source.ops if op.process != NEMESIS} != {"txn"}:

@@ -301,7 +301,8 @@ def find_time_field(event: Mapping[str, Any]) -> str | None:
 def set_times(ops: Sequence[Op], name: str, values: Sequence[Any]) -> tuple[str, ...]:
     """Set the times of ops in place, from the field of that name; returns notes.
 
-        {"time_ms": 12, ...}   {"timestamp": 1734757805.25, ...}   {"ts": "2024-12-21T05:10:05.25Z", ...}
+        {"time_ms": 12, ...}   {"timestamp": 1734757805.25, ...}
+        {"ts": "2024-12-21T05:10:05.25Z", ...}
 
     The unit follows from the name, or from numbers that are seconds, milliseconds ... since 1970.  If
     it is unknown, the order of the events is still right, and a note says so.  Times are ignored,

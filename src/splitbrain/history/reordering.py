@@ -13,8 +13,13 @@ import numpy as np
 import numpy.typing as npt
 
 from splitbrain.errors import MalformedFile
-from splitbrain.history.event_order import in_order
-from splitbrain.history.file_events import FileEvents, Order, OrderedEvents, in_file_order
+from splitbrain.history.file_events import (
+    FileEvents,
+    Order,
+    OrderedEvents,
+    in_file_order,
+    in_order,
+)
 from splitbrain.history.op import NEMESIS, Op
 
 Ints = npt.NDArray[np.int64]

@@ -194,16 +194,6 @@ class Broadcast(GrowOnlySet):
         return {op.index: msgspec.structs.replace(op, f="add") for op in broadcasts}
 
 
-FILE_MODELS = {
-    "set": SetFull,
-    "set-full": SetFull,
-    "g-set": GrowOnlySet,
-    "broadcast": Broadcast,
-    "g-counter": GCounter,
-    "pn-counter": PnCounter,
-}
-
-
 class PnCounter(FileModel):
     """Every node's final read is the sum of all adds, which may be negative.
 

@@ -19,9 +19,8 @@ from typing import Final
 import numpy as np
 import numpy.typing as npt
 
-from splitbrain.checkers.isolation.registers import Mask
-
 Ints = npt.NDArray[np.int64]
+Mask = npt.NDArray[np.bool_]
 
 _ROUNDS_MAX: Final = 64
 """How often vertices are moved."""

@@ -19,7 +19,6 @@ from typing import Any, Final
 
 import msgspec
 import numpy as np
-import numpy.typing as npt
 
 from splitbrain.checkers.isolation.appends import (
     Appends,
@@ -32,12 +31,10 @@ from splitbrain.checkers.isolation.appends import (
     refuse,
     shown,
 )
-from splitbrain.checkers.isolation.components import Ints
+from splitbrain.checkers.isolation.components import Ints, Mask
 from splitbrain.checkers.isolation.graph import column
 from splitbrain.history.history import History
 from splitbrain.history.op import Op
-
-Mask = npt.NDArray[np.bool_]
 
 INITIAL: Final = -1
 """The writer of the initial state."""

@@ -24,8 +24,8 @@ import numpy as np
 import numpy.typing as npt
 
 from splitbrain.checkers.budget import Budget
-from splitbrain.checkers.isolation.components import Ints, matches, rows, sorted_vertices
-from splitbrain.checkers.isolation.registers import Mask, OutOfBudget, Sessions
+from splitbrain.checkers.isolation.components import Ints, Mask, matches, rows, sorted_vertices
+from splitbrain.checkers.isolation.registers import OutOfBudget, Sessions
 from splitbrain.checkers.isolation.registers_versions import PAIR_BYTES
 
 _BATCH: Final = 1 << 23

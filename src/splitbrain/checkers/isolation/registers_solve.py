@@ -5,7 +5,7 @@ If a key has several chains, one of each two comes first as a whole.  Their orde
 
 1. derived, if the other order would close a cycle with known edges; more orders can follow from it.
    Where client order counts, ``registers_saturation`` does this without comparing each pair;
-2. taken from a plausible execution order (``registers_schedule``);
+2. taken from a plausible execution order (``schedule``);
 3. left to a SAT solver, which starts from that execution order and learns the cycles that each of its
    answers closes.
 
@@ -27,16 +27,10 @@ import msgspec
 import numpy as np
 
 from splitbrain.checkers.budget import Budget
-from splitbrain.checkers.isolation.components import Ints, Reach, rows, spread
+from splitbrain.checkers.isolation.components import Ints, Mask, Reach, rows, spread
 from splitbrain.checkers.isolation.cycles import SNAPSHOT, Graph, Step, graph_of, steps_of
 from splitbrain.checkers.isolation.graph import PROCESS, REALTIME, RW, Edges
-from splitbrain.checkers.isolation.registers import (
-    INITIAL,
-    Mask,
-    OutOfBudget,
-    Registers,
-    sessions_of,
-)
+from splitbrain.checkers.isolation.registers import INITIAL, OutOfBudget, Registers, sessions_of
 from splitbrain.checkers.isolation.registers_saturation import Pairs, Spans, saturate, schedule
 from splitbrain.checkers.isolation.registers_versions import (
     Choices,

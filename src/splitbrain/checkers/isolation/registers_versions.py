@@ -17,6 +17,7 @@ import numpy as np
 from splitbrain.checkers.isolation.appends import Finding, shown
 from splitbrain.checkers.isolation.components import (
     Ints,
+    Mask,
     matches,
     spread,
     strong_components,
@@ -32,13 +33,7 @@ from splitbrain.checkers.isolation.graph import (
     column,
     invocations,
 )
-from splitbrain.checkers.isolation.registers import (
-    INITIAL,
-    Mask,
-    OutOfBudget,
-    Registers,
-    written,
-)
+from splitbrain.checkers.isolation.registers import INITIAL, OutOfBudget, Registers, written
 
 _REAL_TIME: Final = 2
 """Real time, as in ``cycles``."""
@@ -253,7 +248,7 @@ def _visits(registers: Registers) -> Iterator[_Visit]:
     """The accesses of each transaction to each key, sorted by key and invocation."""
     visits: dict[tuple[int, int], tuple[int, int]] = {}
     columns = registers.read_by, registers.read_key, registers.read_from
-    for txn, key, source in tuples(*(column[registers.read_first] for column in columns)):
+    for txn, key, source in tuples(*(each[registers.read_first] for each in columns)):
         visits[key, txn] = source, source
     for txn, key in tuples(registers.write_by, registers.write_key):
         visits[key, txn] = visits.get((key, txn), (txn, txn))[0], txn

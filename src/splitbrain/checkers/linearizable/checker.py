@@ -10,7 +10,7 @@ and each key is an object.  For each key ``auto`` takes the first engine that ap
 
 In a first round every key gets a limited number of steps, the shortest keys first, so that one hard
 key does not use up the time of many easy ones.  The hard keys are then searched for contradictions of
-two or three calls (``contradictions``), and share the time that is left (``try_in_rounds``).
+two or three calls (``contradiction``), and share the time that is left (``try_in_rounds``).
 
 The first key that is not linearizable settles the verdict.  The first round continues, to report all
 keys with an obvious violation; hard keys get HARD_SECONDS more.

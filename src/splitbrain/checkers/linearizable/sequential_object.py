@@ -82,7 +82,7 @@ class SequentialObject:
         return plain_value(value) if self.has_plain_values() else freeze(value)
 
     def has_plain_values(self) -> bool:
-        """Whether this model receives plain values; see ``plain_values``."""
+        """Whether this model receives plain values; see ``plain_value``."""
         model: type = type(self)
         return takes_plain_values(model) != self._swaps_values
 

@@ -153,10 +153,10 @@ class WriteRecord(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Part(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """One replica of one region.
+    """One replica of one range of keys.
 
     Attributes:
-        region: its id; ``start`` and ``end`` its range, end "" unbounded.
+        region: the id of the range, which is from ``start`` to before ``end`` ("": unbounded).
         applied: the index that it has applied.
         fresh: it had applied all committed entries when it was dumped: it led, or asked the leader.
         safe_point: older versions may have been garbage-collected.

@@ -104,7 +104,7 @@ class InvariantChecker:
 
 
 class Replica(msgspec.Struct, frozen=True):
-    """One region's data on one node, with the index of the dump."""
+    """One range of keys on one node, with the index of the dump."""
 
     node: str
     index: int
@@ -289,7 +289,7 @@ class Inspection:
                 self._report_record("I10", text, replica, lock)
 
     def _check_atomicity(self) -> None:
-        """I4: the commit records of each transaction, over all regions together."""
+        """I4: the commit records of each transaction, over all ranges of keys together."""
         commits: dict[int, dict[str, tuple[int, int]]] = {}
         for replica in sorted(self.fresh, key=lambda replica: replica.index):
             for record in replica.part.writes:
@@ -420,7 +420,7 @@ class Inspection:
                     )
                     writer = self.writer(start_ts, step.key)
                     kind = ""
-                    if writer is not None:  # the same kind as in ``naming``
+                    if writer is not None:  # the same kind as in ``Naming``
                         committed_below = (
                             writer.end is None or writer.end.index > txn.invoke.index
                         )

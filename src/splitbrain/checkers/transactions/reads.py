@@ -7,7 +7,7 @@ uncommitted one.  A key that the transaction itself wrote must be read as it was
 
 A transaction with an unknown outcome may have written the latest version.  A read that this would
 explain is *open* and no anomaly, unless a later dump shows all versions of the key and no lock there
-that could still be committed.  :mod:`.supposed` infers when that transaction must have committed if the
+that could still be committed.  ``supposed_commits`` infers when that transaction committed if the
 read is right.
 """
 
@@ -216,7 +216,7 @@ class Naming:
         insert-over-value     an insert succeeded although the key existed
         intermediate-read     the writer of the value overwrote it before it committed
         aborted-read          the writer of the value never committed, as the stores show
-        failed-write-visible  the same without a dump that shows it: perhaps the reported failure is wrong
+        failed-write-visible  the same, but no dump shows it: the reported failure may be wrong
         future-read           the value was committed after the read's timestamp
         fractured-read        the reader saw other writes of a transaction, but not this one
         half-transaction      this write of an acknowledged transaction is lost; others of it exist

@@ -15,7 +15,7 @@ replay takes O(n log n).  These are its rules:
 Each transaction is judged by its own level.  Anomalies that its level allows are listed under
 ``allowed``.  Without enough evidence the verdict is unknown with reason ``no-evidence``: some
 transactions have no timestamps, or only a transaction with an unknown outcome explains a read, and no
-commit time for it explains the whole history (:mod:`.supposed`).
+commit time for it explains the whole history (``supposed_commits``).
 
 ``stats``: transactions, committed, aborted, unknown, resolved (unknown ones that evidently committed,
 or are ``supposed`` to), levels, paths, reads, writes, allowed {kind: {count, ops}}, open_reads,

@@ -187,7 +187,7 @@ class PeerTransport:
                 case _:
                     self._receive(peer, message)
 
-    # -- env.control_verbs.Links -------------------------------------------------------------
+    # -- env.control.Links -------------------------------------------------------------------
 
     def probe_send(self, to: str, nonce: int, wait_s: float) -> bool:
         """Send a probe; if the link is down, send it when the link is up again within ``wait_s``."""

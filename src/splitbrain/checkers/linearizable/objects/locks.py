@@ -1,7 +1,7 @@
 """Locks and a semaphore.
 
 An ``acquire`` or ``release`` that returned false had no effect.  The owner of a lock is the process, or
-whom the values of its operations name (``lock_values``).  Anybody may release a mutex or a semaphore.
+whom the values of its operations name.  Anybody may release a mutex or a semaphore.
 
 A value is a single name or number, or a map with the entries of FIELDS.  Jepsen's Hazelcast test gives
 each request an id, and names the owner only in the response:
