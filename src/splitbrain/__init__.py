@@ -23,8 +23,7 @@ if TYPE_CHECKING:
     from splitbrain.contracts.system import System
     from splitbrain.contracts.testbed import Program
     from splitbrain.contracts.workload import Taken, Workload
-    from splitbrain.env.invariants import Agreement
-    from splitbrain.env.places import Place
+    from splitbrain.env.places import Agreement, Place
     from splitbrain.env.random import Stream
     from splitbrain.errors import (
         CannotError,

@@ -20,14 +20,16 @@ from splitbrain.harness.generator.limits import (
     time_limit,
     until_ok,
 )
-from splitbrain.harness.generator.order import phases, synchronize, then
 from splitbrain.harness.generator.pace import (
     cache,
     cycle_times,
     delay,
     log,
+    phases,
     sleep,
     stagger,
+    synchronize,
+    then,
 )
 from splitbrain.harness.generator.simulate import (
     imperfect,

@@ -13,7 +13,7 @@ from itertools import cycle
 from pathlib import Path
 from typing import Final, Literal
 
-from splitbrain.checkers.kind_order import NODE_CRASH
+from splitbrain.checkers.kinds import NODE_CRASH
 from splitbrain.contracts.fault import DISK_FAULTS, Fault, Limit
 from splitbrain.contracts.option import option
 from splitbrain.contracts.spec import TestSpec
