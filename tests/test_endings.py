@@ -17,8 +17,6 @@ from splitbrain.workloads.clients import KvClient
 from splitbrain.workloads.register import register
 
 class Rotten(KvClient):
-    async def open(self, node):
-        return Rotten(self._open_kv, await self._open_kv(node))
     async def invoke(self, op):
         raise {raised}
 
@@ -85,11 +83,11 @@ def test_nobody_reads_any_more(arguments: str, tmp_path: Path) -> None:
 def test_neither_memory_nor_words_are_left(tmp_path: Path) -> None:
     script = """
 import splitbrain.commands.listing as listing
-from splitbrain import unforeseen
+from splitbrain import errors
 from splitbrain.__main__ import main
 def raising(*_):
     raise MemoryError
-listing.listing = unforeseen.tell_unforeseen = raising
+listing.listing = errors.tell_unforeseen = raising
 main()
 """
     assert run_python(tmp_path, "-c", script, "list", "bugs").returncode == 4

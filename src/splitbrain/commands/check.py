@@ -14,7 +14,7 @@ import time
 from collections.abc import Iterator, Sequence
 from functools import cache
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, get_args
 
 import click
 import msgspec
@@ -35,6 +35,13 @@ from splitbrain.commands.output import (
     verdict_counts,
 )
 from splitbrain.errors import HostError, RequestError
+from splitbrain.runner.check_options import (
+    CheckOptions,
+    NilReads,
+    Promise,
+    TxnModel,
+    parse_arguments,
+)
 
 if TYPE_CHECKING:
     from splitbrain.runner.catalog import Catalog
@@ -60,7 +67,7 @@ _OPEN_FILE_PREFIXES: Final = ("/dev/fd/", "/dev/std", "/proc/")
 )
 @click.option(
     "--txn",
-    type=click.Choice(["list-append", "rw-register"]),
+    type=click.Choice(get_args(TxnModel)),
     help="Check transactions by what clients observed.",
 )
 @click.option(
@@ -105,13 +112,13 @@ _OPEN_FILE_PREFIXES: Final = ("/dev/fd/", "/dev/std", "/proc/")
 )
 @click.option(
     "--promise",
-    type=click.Choice(["at-least-once", "exactly-once", "fifo"]),
+    type=click.Choice(get_args(Promise)),
     help="For total-queue: what the queue guarantees. Default: at-least-once.",
 )
 @click.option("--initial", help="The initial value, as JSON.")
 @click.option(
     "--nil-reads",
-    type=click.Choice(["value", "wildcard"]),
+    type=click.Choice(get_args(NilReads)),
     help="A read of nil: the value nil, or unknown.",
 )
 @click.option(
@@ -121,7 +128,6 @@ _OPEN_FILE_PREFIXES: Final = ("/dev/fd/", "/dev/std", "/proc/")
 )
 @click.option(
     "--format",
-    "format_",
     default="auto",
     show_default=True,
     help="jsonl, edn, jepsen-log, etcd-log, kv-text or plume.",
@@ -156,7 +162,11 @@ _OPEN_FILE_PREFIXES: Final = ("/dev/fd/", "/dev/std", "/proc/")
 @LOAD
 @JSON
 def command(
-    paths: tuple[Path, ...], as_json: bool, load: tuple[str, ...], **arguments: Any
+    paths: tuple[Path, ...],
+    as_json: bool,
+    load: tuple[str, ...],
+    initial: str | None,
+    **arguments: Any,
 ) -> None:
     """Check run directories, Jepsen and Maelstrom store directories, or history files.
 
@@ -164,23 +174,13 @@ def command(
     or --txn unless its format or its store directory determines the model.
     """
     start_s = time.monotonic()
-    from splitbrain.runner.check_options import CheckOptions
     from splitbrain.runner.judge import worst_exit
 
     if arguments["report"] is not None and len(paths) > 1:
         raise RequestError("--report writes one report: check one path at a time with it")
-    if arguments["txn"] is not None and arguments["model"] is not None:
-        raise RequestError(
-            "--txn and --model both say what the history is of: give one of them"
-        )
-    txn, initial = arguments.pop("txn"), _json_value(arguments["initial"])
-    arguments |= {
-        "model": txn or arguments["model"],
-        "format": arguments.pop("format_"),
-        "initial": initial,
-        "initial_is_nil": initial is None and arguments["initial"] is not None,
-    }
-    options = CheckOptions(**arguments)
+    if initial is not None:
+        arguments["initial"] = _json_value(initial)
+    options = parse_arguments(arguments, own_process=True)
     request = Request(options=options, load=load, as_json=as_json)
     reports = []
     for path_report in check_paths(paths, request, start_s):
@@ -198,11 +198,10 @@ def command(
     leave(worst_exit([path_report.exit_code for path_report in reports]))
 
 
-def _json_value(text: str | None) -> Any:
+def _json_value(text: str) -> Any:
+    """The value of a JSON text, or the text itself if it is not JSON."""
     from splitbrain.env.nesting import NestedTooDeeply, check_json_depth
 
-    if text is None:
-        return None
     try:
         check_json_depth(text)
         return json.loads(text)
@@ -213,15 +212,9 @@ def _json_value(text: str | None) -> Any:
 
 
 class Request(msgspec.Struct, frozen=True, kw_only=True):
-    """How to check each path.
+    """How to check each path, and whether to print it as JSON."""
 
-    Attributes:
-        options: options of the check.
-        load: plug-in files.
-        as_json: whether a JSON object is printed instead of lines.
-    """
-
-    options: Any
+    options: CheckOptions
     load: tuple[str, ...]
     as_json: bool
 

@@ -1,13 +1,19 @@
-"""``splitbrain check``: a verdict for run directories and for history files of any origin."""
+"""Checks stored runs and histories of any origin, for ``splitbrain check`` and ``splitbrain.check``.
+
+A run is checked by its own checkers, and any other history by a model.  If the events allow several
+orders, each is checked, and the verdict is unknown unless they agree.
+"""
 
 from __future__ import annotations
 
 import contextlib
 import os
 import time
-from collections.abc import Mapping
+from collections import ChainMap
+from collections.abc import Callable, Iterable, Mapping
+from functools import wraps
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, get_args
 
 import msgspec
 
@@ -15,53 +21,51 @@ from splitbrain.checkers.budget import Budget, BudgetExhausted
 from splitbrain.checkers.file_models.base import FileModel
 from splitbrain.checkers.isolation.appends import NoTransactions
 from splitbrain.checkers.isolation.levels import level_of, strongest, weaker
-from splitbrain.checkers.linearizable.checker import LinearizableChecker
+from splitbrain.checkers.linearizable.checker import LinearizableChecker, file_checker
+from splitbrain.checkers.linearizable.model_contract import with_contract
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Result
+from splitbrain.contracts.shared_options import ConsistencyOptions, RunOptions
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.env.nesting import refuse_deep_nesting
-from splitbrain.errors import BadOperation, HostError, MalformedFile, RequestError
-from splitbrain.history import formats
-from splitbrain.history.contradictions import (
-    Contradiction,
-    find_contradictions,
+from splitbrain.env.nesting import decode_json, refuse_deep_nesting
+from splitbrain.errors import (
+    BadOperation,
+    HarnessError,
+    HostError,
+    MalformedFile,
+    RequestError,
+    UnknownName,
 )
+from splitbrain.history import formats
+from splitbrain.history.contradictions import Contradiction, find_contradictions
+from splitbrain.history.event_order import FileEvents, order_events
 from splitbrain.history.file_events import Order, OrderedEvents
 from splitbrain.history.formats import Recorded
 from splitbrain.history.history import History
+from splitbrain.history.independent import recognise_tuples, split_tuples
 from splitbrain.history.jepsen_store import find_test, latest_test
+from splitbrain.history.jsonl import encode_op
 from splitbrain.history.op import Op
 from splitbrain.history.text import plain_file
-from splitbrain.results.runs import (
-    StoredRun,
-    is_run,
-    read_run,
-    read_spec,
-    with_overview,
-    write_result,
-)
-from splitbrain.results.stored_result import (
-    complete_result,
-    tried_faults_of,
-    with_tried_faults,
-)
+from splitbrain.results.runs import is_run, read_run, read_spec, with_overview, write_result
+from splitbrain.results.stored_result import complete_result, tried_faults_of, with_tried_faults
 from splitbrain.results.verdict_text import verdict_sentence
-from splitbrain.runner.catalog import Catalog, parts_of
-from splitbrain.runner.check_options import (
-    CheckOptions,
-    changes_claim,
-    checks_linearizability,
-    flag,
-    reject_file_options,
-    run_checkers,
-    with_one_level,
-)
+from splitbrain.runner import catalog as catalogs
+from splitbrain.runner.catalog import Catalog, Parts, parts_of
+from splitbrain.runner.check_options import CheckOptions, TxnModel, parse_arguments
 from splitbrain.runner.judge import applicable_options, judge_history, judge_run, make_checker
 from splitbrain.runner.limits import enforced, rare_garbage_collection
 
 _BUDGET_S: Final = 60.0
 _READS: Final = ("read", "get")
-_TRANSACTIONS: Final = ("list-append", "rw-register")
+_TRANSACTIONS: Final = get_args(TxnModel)
 """Models that consider the order of each client's operations themselves."""
+_RUN_CHECKERS: Final = {
+    "linearizable": {"set"},
+    "converge_seconds": {"counter", "everywhere", "convergence"},
+}
+"""Options that override a setting of a run, each with the checkers that use it."""
+_IN_MEMORY: Final = Path("history")
+"""What messages and reports call a history that has no file."""
 
 
 class Checked(msgspec.Struct, frozen=True, kw_only=True):
@@ -76,17 +80,76 @@ class Checked(msgspec.Struct, frozen=True, kw_only=True):
     notes: tuple[str, ...] = ()
 
 
+def check(
+    source: str | os.PathLike[str] | Iterable[Op],
+    /,
+    *,
+    model: Any = None,
+    load: str | os.PathLike[str] | Iterable[str | os.PathLike[str]] = (),
+    **arguments: Any,
+) -> Result:
+    """Check a history as ``splitbrain check`` does, and return the result.
+
+    >>> events = [
+    ...     Op(process=0, type="invoke", f="read"),
+    ...     Op(process=0, type="ok", f="read", value=7),
+    ... ]
+    >>> check(events, model="register").verdict, check(events, model="register", initial=7).verdict
+    ('invalid', 'valid')
+
+    Args:
+        source: a run directory, a Jepsen or Maelstrom store directory, a history file, or the events
+            themselves, as a ``History`` or a list of ``Op``.
+        model: the name of a model, or a model class or object such as a ``SequentialObject``.
+        load: one plugin file, or several.
+        **arguments: the other flags of the command, with underscores: ``txn``, ``level``, ``initial``,
+            ``budget_seconds``, ``report`` and so on.  ``budget_mb`` limits the growth of this process.
+
+    Raises:
+        RequestError: an argument or the history is malformed.
+        CannotError: the report cannot be written.
+        HarnessError: a model or a plugin tried to exit the process.
+    """
+    is_named = model is None or isinstance(model, str)
+    name = model if is_named else getattr(model, "__name__", type(model).__name__)
+    options = parse_arguments({**arguments, "model": name}, own_process=False)
+    files = [load] if isinstance(load, str) or not isinstance(load, Iterable) else load
+    catalog = catalogs.load([str(file) for file in files if file], catalogs.builtin())
+    if not is_named:
+        models = ChainMap({name: _custom_checker(name, model)}, catalog.models)  # type: ignore[arg-type]
+        catalog = msgspec.structs.replace(catalog, models=models)
+    try:
+        if isinstance(source, str | os.PathLike):
+            return check_path(Path(source), options, catalog).result
+        return _check_events(source, options, catalog).result
+    except SystemExit as error:
+        raise HarnessError(
+            f"a model or a plugin called sys.exit({error.code!r}); raise an exception instead"
+        ) from error
+
+
+def _custom_checker(name: str, model: Any) -> Callable[..., LinearizableChecker]:
+    """The entry of ``Catalog.models`` for a model object, class or factory function."""
+    is_factory = isinstance(model, type) or (callable(model) and not hasattr(model, "step"))
+    make = model if is_factory else lambda: model
+
+    @wraps(make, updated=())  # the parameters determine which options the model accepts
+    def make_model(**options: Any) -> Any:
+        try:
+            return with_contract(make(**options))
+        except TypeError as error:
+            raise RequestError(f"{name} cannot be used as a model: {error}") from error
+
+    return file_checker(make_model, None)
+
+
 @rare_garbage_collection()
 def check_path(
     path: Path, options: CheckOptions, catalog: Catalog, *, began: float | None = None
 ) -> Checked:
     """Check a run directory, the directory of a Jepsen or Maelstrom test, or a history file.
 
-    Args:
-        path: of the directory or file.
-        options: how to check.
-        catalog: of names.
-        began: when the budget started, on the monotonic clock; None for now.
+    ``began`` is when the budget started, on the monotonic clock; by default it starts now.
 
     Raises:
         RequestError: no such path, a malformed file, an unknown model, or no model to judge by.
@@ -98,8 +161,159 @@ def check_path(
         if not path.is_dir():
             return _check_file(path, options, catalog, began)
         path = path if is_run(path) else latest_test(path)
-        check = _check_run if is_run(path) else _check_jepsen_test
-        return check(path, options, catalog, began)
+        check_directory = _check_run if is_run(path) else _check_jepsen_test
+        return check_directory(path, options, catalog, began)
+
+
+def _budget(options: CheckOptions, began: float, seconds: float = _BUDGET_S) -> Budget:
+    """What remains of the requested seconds (by default ``seconds``), and the memory limit."""
+    limit_s = seconds if options.budget_seconds is None else options.budget_seconds
+    return Budget(
+        limit_s + began - time.monotonic(), options.budget_mb, whole=options.own_process
+    )
+
+
+def _unread_result(path: Path, history: Path, options: CheckOptions, resource: str) -> Checked:
+    """The result if the budget was spent before the history was read."""
+    size = history.stat().st_size / 1e6
+    remedy = "--budget-mb" if resource == "memory" else "--budget-seconds"
+    result = Result(
+        verdict=UNKNOWN,
+        summary=f"the budget was spent while {history.name} ({size:,.0f} MB) was read; allow more "
+        f"{resource} with {remedy}, or split the history by key",
+        reason="budget",
+    )
+    _write_report(History(), result, path, options)
+    return Checked(path=path, result=result, sentence=verdict_sentence(result), operations=0)
+
+
+def _write_report(
+    history: History, result: Result, source: Path, options: CheckOptions
+) -> None:
+    """Write the report of a history without a run, if one was requested."""
+    if options.report is not None:
+        from splitbrain.runner.report import write_history_report
+
+        write_history_report(history, result, source, options.report)
+
+
+def _flag(option: str) -> str:
+    """The flag of an option, such as ``--nil-reads``."""
+    return f"--{option.replace('_', '-')}"
+
+
+# --- run directories ----------------------------------------------------------------------------
+
+
+def _check_run(path: Path, options: CheckOptions, catalog: Catalog, began: float) -> Checked:
+    if options.independent or options.format not in ("auto", "jsonl"):
+        given = "--independent" if options.independent else f"--format {options.format}"
+        raise RequestError(
+            f"{path}: {given} is for history files, and this is a run directory; remove the option"
+        )
+    file = path / "history.jsonl"
+    if not file.exists() and file.with_suffix(".jsonl.gz").exists():
+        raise RequestError(
+            f"{path}: the run's history is compressed; decompress {file}.gz, or check that file "
+            "with --model or --txn"
+        )
+    spec = read_spec(path / "spec.json")
+    default_s = _BUDGET_S if options.model is not None else RunOptions.of(spec).check_seconds
+    budget = _budget(options, began, default_s)
+    try:
+        with enforced(budget):
+            run = read_run(path)
+    except BudgetExhausted as spent:
+        return _unread_result(path, file, options, str(spent))
+    notes = run.notes
+    if options.model is not None:
+        try:
+            result = _make_judge(options.model, {}, options, catalog, budget)(run.history)
+        except BadOperation as error:
+            raise _located(error, file, "jsonl", independent=False) from error
+        notes = (*notes, *_result_notes(result, _file_model(options.model, catalog)))
+    else:
+        parts, checker_options = _run_checkers(path, run.spec, options, catalog)
+        result = judge_run(parts, run.history, budget, **checker_options)
+        result = complete_result(result, parts.spec, run.history, run.events, parts.system)
+        if options.witness and not _checks_linearizability(parts):
+            notes = (
+                *notes,
+                f"{path}: --witness has no effect: the run has no linearizability check",
+            )
+        if options.model_options().keys() & {"level", *_RUN_CHECKERS}:
+            notes = (*notes, f"{path}: checked with other settings; result.json is unchanged")
+            run = msgspec.structs.replace(run, spec=parts.spec)
+        else:
+            result = with_tried_faults(result, tried_faults_of(run.result))
+            try:
+                write_result(path, with_overview(result, run))
+            except HostError as error:  # a read-only archive can still be checked
+                notes = (*notes, f"{error}; the verdict was not kept")
+    if options.report is not None:
+        from splitbrain.runner.report import write_run_report
+
+        write_run_report(run, result, parts_of(run.spec, catalog), options.report)
+    return Checked(
+        path=path,
+        result=result,
+        sentence=verdict_sentence(result, run.history, run.spec, run.faults),
+        operations=run.operations,
+        spec=run.spec,
+        seconds=run.seconds,
+        notes=notes,
+    )
+
+
+def _run_checkers(
+    path: Path, spec: TestSpec, options: CheckOptions, catalog: Catalog
+) -> tuple[Parts, dict[str, Any]]:
+    """The parts that check a run at the requested level, and the options for its checkers.
+
+    Raises:
+        RequestError: no checker of the run uses one of the options.
+    """
+    parts = parts_of(spec, catalog)
+    given = options.model_options()
+    if "level" in given:
+        if parts.workload.vocabulary != "txn":
+            raise RequestError(
+                f"{path}: --level is for transactions, and the workload {spec.workload} has none"
+            )
+        level = level_of(given.pop("level"))
+        spec = msgspec.structs.replace(
+            spec, level=level, options={**spec.options, **ConsistencyOptions.named(level=level)}
+        )
+        parts = parts_of(spec, catalog)
+    checkers = parts.workload.checkers
+    for name in given:
+        if name in ("order", "engine"):
+            if not _checks_linearizability(parts):
+                raise RequestError(
+                    f"{path}: {_flag(name)} is for operations that must be linearizable, and those "
+                    f"of {spec.workload} need not be"
+                )
+        elif name != "witness" and _RUN_CHECKERS.get(name, set()).isdisjoint(checkers):
+            raise RequestError(
+                f"{path}: {_flag(name)} does not apply to a run of {spec.workload}, which is checked "
+                "with its own settings; remove the option, or add --model or --txn to check only "
+                "the run's history"
+            )
+    return parts, {name.replace("_", "-"): value for name, value in given.items()}
+
+
+def _checks_linearizability(parts: Parts) -> bool:
+    """Whether a run has a linearizability checker, possibly inside wrappers."""
+    for checker in parts.workload.checkers.values():
+        inner: object = checker
+        while inner is not None:
+            if isinstance(inner, LinearizableChecker):
+                return True
+            inner = getattr(inner, "inner", None)
+    return False
+
+
+# --- Jepsen tests, files, and events in memory --------------------------------------------------
 
 
 def _check_jepsen_test(
@@ -115,12 +329,33 @@ def _check_jepsen_test(
     stated = test.options(options.model or "")
     if "initial" in given:  # it states the accounts and the total
         given |= {"accounts": None, "total": None}
-    stated = with_one_level(path, {name: stated[name] for name in stated if name not in given})
+    stated = _with_one_level(path, {name: stated[name] for name in stated if name not in given})
     notes += [
-        f"{path}: {flag(name)} is {stated[name]}, according to jepsen.log" for name in stated
+        f"{path}: {_flag(name)} is {stated[name]}, according to jepsen.log" for name in stated
     ]
     checked = _check_file(test.history, options, catalog, began, stated)
     return msgspec.structs.replace(checked, path=path, notes=(*notes, *checked.notes))
+
+
+def _with_one_level(path: Path, stated: Mapping[str, Any]) -> dict[str, Any]:
+    """The options of a Jepsen test, with the strongest of its consistency models as the level.
+
+    Raises:
+        RequestError: a consistency model is unknown, or none implies all the others.
+    """
+    if "level" not in stated:
+        return dict(stated)
+    names = stated["level"] if isinstance(stated["level"], list) else [stated["level"]]
+    try:
+        levels = strongest([level_of(str(name)) for name in names])
+    except UnknownName:
+        levels = ()
+    if len(levels) != 1:
+        raise RequestError(
+            f"{path}: the test's consistency models ({', '.join(map(str, names))}) do not name one "
+            "known isolation level; give --level"
+        )
+    return {**stated, "level": levels[0]}
 
 
 def _check_file(
@@ -132,28 +367,69 @@ def _check_file(
 ) -> Checked:
     """Check a history file; ``stated`` are the model's options according to the file's directory."""
     budget = _budget(options, began)
-    file_model = _file_model(options.model, catalog)
-    if options.independent is None and _has_structured_values(options.model, catalog):
-        options = msgspec.structs.replace(options, independent=False)
+    independent = _independent(options, catalog)
     try:
         with contextlib.ExitStack() as stack:
             with enforced(budget):
                 file = stack.enter_context(plain_file(path))
-                recorded = formats.read(file, options.format, independent=options.independent)
+                recorded = formats.read(file, options.format, independent=independent)
             recorded = msgspec.structs.replace(recorded, options={**recorded.options, **stated})
-            judgement = _judge_file(file, recorded, options, catalog, budget)
+            try:
+                judgement = _judge_file(file, recorded, options, catalog, budget)
+            except (BadOperation, NoTransactions, Contradiction) as error:
+                raise _located(error, file, recorded.format, independent) from error
     except BudgetExhausted as spent:
         return _unread_result(path, path, options, str(spent))
-    result = judgement.result
-    if options.report is not None:
-        _write_report(judgement.history, result, path, options.report)
-    return Checked(
-        path=path,
-        result=result,
-        sentence=verdict_sentence(result, judgement.history),
-        operations=sum(op.type == "invoke" and op.process >= 0 for op in judgement.history),
-        notes=(*recorded.notes, *judgement.notes, *_result_notes(result, file_model)),
-    )
+    return _conclude(path, recorded, judgement, options, catalog)
+
+
+@rare_garbage_collection()
+def _check_events(events: Iterable[Op], options: CheckOptions, catalog: Catalog) -> Checked:
+    """Check events in memory, with the result that a JSON lines file of them would have."""
+    if options.format not in ("auto", "jsonl"):
+        raise RequestError(
+            f"format={options.format!r} applies only to files; remove the argument"
+        )
+    budget = _budget(options, time.monotonic())
+    source = FileEvents(path=_IN_MEMORY, ops=_json_copies(events), line_at=lambda _: None)
+    independent = _independent(options, catalog)
+    if independent or (independent is None and recognise_tuples(source)):
+        source = split_tuples(source, recognised=independent is None)
+    settled = order_events(source)
+    recorded = Recorded(history=settled.history, format="jsonl", settled=settled)
+    try:
+        judgement = _judge_file(_IN_MEMORY, recorded, options, catalog, budget)
+    except Contradiction as error:
+        raise BadOperation(error.op, error.problem) from error
+    except BudgetExhausted as spent:
+        summary = f"undecided within the budget: allow more {spent}"
+        result = Result(verdict=UNKNOWN, summary=summary, reason="budget")
+        judgement = _Judgement(result, recorded.history)
+    return _conclude(_IN_MEMORY, recorded, judgement, options, catalog)
+
+
+def _json_copies(events: Iterable[Op]) -> list[Op]:
+    """The events as a file would store them: checkers expect JSON values, and readers modify events."""
+    if not isinstance(events, Iterable):
+        raise RequestError(f"expected a path, a History or a list of Op, not {events!r}")
+    copies = []
+    for position, op in enumerate(events):
+        if not isinstance(op, Op):
+            raise RequestError(f"event {position}: expected an Op, not {type(op).__name__}")
+        try:
+            copies.append(decode_json(encode_op(op), Op))
+        except (TypeError, ValueError, RecursionError, msgspec.MsgspecError) as error:
+            raise RequestError(
+                f"event {position} cannot be stored in a history: {error}"
+            ) from error
+    return copies
+
+
+def _independent(options: CheckOptions, catalog: Catalog) -> bool | None:
+    """Whether values are ``[key value]``; None if that is to be inferred from the reads."""
+    if options.independent is None and _has_structured_values(options.model, catalog):
+        return False
+    return options.independent
 
 
 def _judge_file(
@@ -163,7 +439,7 @@ def _judge_file(
     catalog: Catalog,
     budget: Budget,
 ) -> _Judgement:
-    """The verdict of a file that was read; an error in an operation is reported with its line."""
+    """The verdict of the events that were read."""
     model = options.model or recorded.model
     if model is None:
         needed = "--txn list-append or --txn rw-register"
@@ -175,20 +451,35 @@ def _judge_file(
         )
     if recorded.format == formats.PLUME:
         _reject_real_time(file, options)
-    try:
-        notes: tuple[str, ...] = ()
-        if not _has_structured_values(model, catalog):
-            with enforced(budget):
-                notes = find_contradictions(
-                    recorded.history, transactions=model in _TRANSACTIONS
-                )
-        judgement = _judge_recorded(recorded, model, options, catalog, budget)
-    except (BadOperation, NoTransactions, Contradiction) as error:
-        raise _located(error, file, recorded.format, options.independent) from error
+    notes: tuple[str, ...] = ()
+    if not _has_structured_values(model, catalog):
+        with enforced(budget):
+            notes = find_contradictions(recorded.history, transactions=model in _TRANSACTIONS)
+    judgement = _judge_recorded(recorded, model, options, catalog, budget)
     result = judgement.result
     if recorded.format == formats.PLUME and "holds" in result.stats:
         result = _without_real_time_levels(result)
     return _Judgement(result, judgement.history, (*notes, *judgement.notes))
+
+
+def _conclude(
+    path: Path,
+    recorded: Recorded,
+    judgement: _Judgement,
+    options: CheckOptions,
+    catalog: Catalog,
+) -> Checked:
+    """Write the report, and collect the sentence and the notes of a verdict."""
+    result, history = judgement.result, judgement.history
+    _write_report(history, result, path, options)
+    result_notes = _result_notes(result, _file_model(options.model, catalog))
+    return Checked(
+        path=path,
+        result=result,
+        sentence=verdict_sentence(result, history),
+        operations=sum(op.type == "invoke" and op.process >= 0 for op in history),
+        notes=(*recorded.notes, *judgement.notes, *result_notes),
+    )
 
 
 def _located(
@@ -265,6 +556,9 @@ def _result_notes(result: Result, file_model: type[FileModel] | None) -> tuple[s
     return (*notes, f"the last reads are missing {missing:,} acknowledged {writes}")
 
 
+# --- events whose order or meaning is ambiguous -------------------------------------------------
+
+
 class _Judgement(msgspec.Struct, frozen=True):
     """A verdict, and the history whose events it names."""
 
@@ -291,6 +585,23 @@ class _Judge(msgspec.Struct, frozen=True):
             return UNKNOWN, None
         with enforced(self.budget, 1.0):
             return checker.decide_instants(history, self.budget)
+
+
+def _make_judge(
+    model: str,
+    recorded: Mapping[str, Any],
+    options: CheckOptions,
+    catalog: Catalog,
+    budget: Budget,
+) -> _Judge:
+    """A judge for a model; ``recorded`` are the options that follow from the file's format."""
+    if options.level is not None and not applicable_options(catalog, model, {"level": None}):
+        raise RequestError(
+            f"--level is for transactions, and --model {model} has none; use --txn list-append or "
+            "--txn rw-register, or remove the option"
+        )
+    given = {**applicable_options(catalog, model, recorded), **options.model_options()}
+    return _Judge(model, given, catalog, budget)
 
 
 def _judge_recorded(
@@ -406,106 +717,3 @@ def _undecided(judgement: _Judgement, reason: str) -> _Judgement:
         anomalies=(),
     )
     return msgspec.structs.replace(judgement, result=result)
-
-
-def _budget(options: CheckOptions, began: float, seconds: float = _BUDGET_S) -> Budget:
-    """What remains of the requested seconds (by default ``seconds``), and the memory limit."""
-    limit_s = seconds if options.budget_seconds is None else options.budget_seconds
-    return Budget(limit_s + began - time.monotonic(), options.budget_mb, whole=True)
-
-
-def _unread_result(path: Path, history: Path, options: CheckOptions, resource: str) -> Checked:
-    """The result if the budget was spent before the history was read."""
-    size = history.stat().st_size / 1e6
-    remedy = "--budget-mb" if resource == "memory" else "--budget-seconds"
-    result = Result(
-        verdict=UNKNOWN,
-        summary=f"the budget was spent while {history.name} ({size:,.0f} MB) was read; allow more "
-        f"{resource} with {remedy}, or split the history by key",
-        reason="budget",
-    )
-    if options.report is not None:
-        _write_report(History(), result, path, options.report)
-    return Checked(path=path, result=result, sentence=verdict_sentence(result), operations=0)
-
-
-def _write_report(history: History, result: Result, source: Path, path: Path) -> None:
-    from splitbrain.runner.report import write_history_report
-
-    write_history_report(history, result, source, path)
-
-
-def _check_run(path: Path, options: CheckOptions, catalog: Catalog, began: float) -> Checked:
-    reject_file_options(path, options)
-    file = path / "history.jsonl"
-    if not file.exists() and file.with_suffix(".jsonl.gz").exists():
-        raise RequestError(
-            f"{path}: the run's history is compressed; decompress {file}.gz, or check that file "
-            "with --model or --txn"
-        )
-    spec = read_spec(path / "spec.json")
-    default_s = (
-        _BUDGET_S if options.model is not None else spec.options.get("check-seconds", _BUDGET_S)
-    )
-    budget = _budget(options, began, float(default_s))
-    try:
-        with enforced(budget):
-            run: StoredRun = read_run(path)
-    except BudgetExhausted as spent:
-        return _unread_result(path, file, options, str(spent))
-    notes = run.notes
-    if options.model is not None:
-        try:
-            result = _make_judge(options.model, {}, options, catalog, budget)(run.history)
-        except BadOperation as error:
-            raise _located(error, file, "jsonl", independent=False) from error
-        file_model = _file_model(options.model, catalog)
-        notes = (*notes, *_result_notes(result, file_model))
-    else:
-        parts, checker_options = run_checkers(path, run.spec, options, catalog)
-        result = judge_run(parts, run.history, budget, **checker_options)
-        result = complete_result(result, parts.spec, run.history, run.events, parts.system)
-        if options.witness and not checks_linearizability(parts):
-            notes = (
-                *notes,
-                f"{path}: --witness has no effect: the run has no linearizability check",
-            )
-        if changes_claim(options):
-            notes = (*notes, f"{path}: checked with other settings; result.json is unchanged")
-            run = msgspec.structs.replace(run, spec=parts.spec)
-        else:
-            result = with_tried_faults(result, tried_faults_of(run.result))
-            try:
-                write_result(path, with_overview(result, run))
-            except HostError as error:  # a read-only archive can still be checked
-                notes = (*notes, f"{error}; the verdict was not kept")
-    if options.report is not None:
-        from splitbrain.runner.report import write_run_report
-
-        write_run_report(run, result, parts_of(run.spec, catalog), options.report)
-    return Checked(
-        path=path,
-        result=result,
-        sentence=verdict_sentence(result, run.history, run.spec, run.faults),
-        operations=run.operations,
-        spec=run.spec,
-        seconds=run.seconds,
-        notes=notes,
-    )
-
-
-def _make_judge(
-    model: str,
-    recorded: Mapping[str, Any],
-    options: CheckOptions,
-    catalog: Catalog,
-    budget: Budget,
-) -> _Judge:
-    """A judge for a model; ``recorded`` are the options that follow from the file's format."""
-    if options.level is not None and not applicable_options(catalog, model, {"level": None}):
-        raise RequestError(
-            f"--level is for transactions, and --model {model} has none; use --txn list-append or "
-            "--txn rw-register, or remove the option"
-        )
-    given = {**applicable_options(catalog, model, recorded), **options.model_options()}
-    return _Judge(model, given, catalog, budget)
