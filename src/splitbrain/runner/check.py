@@ -37,8 +37,8 @@ from splitbrain.errors import (
 )
 from splitbrain.history import formats
 from splitbrain.history.contradictions import Contradiction, find_contradictions
-from splitbrain.history.event_order import FileEvents, order_events
-from splitbrain.history.file_events import Order, OrderedEvents
+from splitbrain.history.event_order import order_events
+from splitbrain.history.file_events import FileEvents, Order, OrderedEvents
 from splitbrain.history.formats import Recorded
 from splitbrain.history.history import History
 from splitbrain.history.independent import recognise_tuples, split_tuples
