@@ -52,8 +52,14 @@ from splitbrain.results.verdict_text import verdict_sentence
 from splitbrain.runner import catalog as catalogs
 from splitbrain.runner.catalog import Catalog, Parts, parts_of
 from splitbrain.runner.check_options import CheckOptions, TxnModel, parse_arguments
-from splitbrain.runner.judge import applicable_options, judge_history, judge_run, make_checker
-from splitbrain.runner.limits import enforced, rare_garbage_collection
+from splitbrain.runner.judge import (
+    applicable_options,
+    enforced,
+    judge_history,
+    judge_run,
+    make_checker,
+    rare_garbage_collection,
+)
 
 _BUDGET_S: Final = 60.0
 _READS: Final = ("read", "get")

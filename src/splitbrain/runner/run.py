@@ -42,11 +42,9 @@ from splitbrain.results.runs import (
 from splitbrain.results.stored_result import complete_result, with_tried_faults
 from splitbrain.results.verdict_text import verdict_sentence
 from splitbrain.runner.catalog import Catalog, Parts, resolve
-from splitbrain.runner.cause import cause_of
-from splitbrain.runner.judge import EXIT_CODES, judge_run
-from splitbrain.runner.limits import rare_garbage_collection
+from splitbrain.runner.judge import EXIT_CODES, judge_run, rare_garbage_collection
 from splitbrain.runner.marks import marks_of
-from splitbrain.runner.report import write_run_report
+from splitbrain.runner.report import cause_of, write_run_report
 from splitbrain.runner.specify import rerun_command
 from splitbrain.runner.stop_on_anomaly import StopOnAnomaly, register_of
 from splitbrain.runner.triggers import try_faults
