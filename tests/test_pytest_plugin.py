@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from splitbrain.runner import trial
-from splitbrain.runner.trial import run_trial
+from splitbrain.runner import request as trial
+from splitbrain.runner.request import run_trial
 
 pytest_plugins = "pytester"
 
@@ -181,10 +181,10 @@ def test_what_nobody_foresaw_is_told_in_a_line(pytester, monkeypatch):
     monkeypatch.setenv("XDG_STATE_HOME", str(pytester.path))
     pytester.makeconftest(
         """
-import splitbrain.runner.trial
+import splitbrain.runner.request
 def run_trial(*_, **__):
     raise SystemExit(0)
-splitbrain.runner.trial.run_trial = run_trial
+splitbrain.runner.request.run_trial = run_trial
 """
     )
     pytester.makepyfile(GOOD)

@@ -30,7 +30,7 @@ from typing import TYPE_CHECKING, Any, Final, cast
 import pytest
 
 if TYPE_CHECKING:
-    from splitbrain.runner.trial import TrialResult
+    from splitbrain.runner.request import TrialResult
 
 
 _SEED_COUNT: Final = 1_000_000
@@ -95,7 +95,7 @@ def pytest_configure(config: pytest.Config) -> None:
     if config.getoption(
         "markers"
     ):  # only --markers prints them, and only it pays for the import
-        from splitbrain.runner.trial import ARGUMENTS
+        from splitbrain.runner.request import ARGUMENTS
 
         arguments = ", ".join(["workload", "*", *list(ARGUMENTS)[1:], "expect"])
     config.addinivalue_line(
@@ -212,8 +212,8 @@ class Runner:
     def run(self, words: Mapping[str, Any]) -> TrialResult:
         __tracebackhide__ = True
         from splitbrain.errors import SplitbrainError, Unsupported, tell_unforeseen
+        from splitbrain.runner.request import run_trial
         from splitbrain.runner.run import Abandoned
-        from splitbrain.runner.trial import run_trial
 
         substrate = self._item.config.getoption("--splitbrain-on")
         words = words if substrate is None else {**words, "on": substrate}

@@ -17,7 +17,7 @@ from splitbrain.history.op import Op
 from splitbrain.nemesis.base import ROLES
 from splitbrain.nemesis.follow_leader import exchange_names
 from splitbrain.results.runs import read_run
-from splitbrain.runner.trial import run_trial
+from splitbrain.runner.request import run_trial
 
 Invoke = Callable[..., Result]
 OneLine = Callable[[Result], str]

@@ -6,8 +6,8 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import MalformedFile, RequestError
 from splitbrain.history.op import NEMESIS
 from splitbrain.runner import catalog as catalogs
+from splitbrain.runner.request import run_trial
 from splitbrain.runner.script import find_operations
-from splitbrain.runner.trial import run_trial
 
 CATALOG = catalogs.builtin()
 

@@ -12,8 +12,8 @@ from splitbrain.campaigns.drill.matrix import Catalogs, read_drill
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import RequestError
 from splitbrain.runner import catalog as catalogs
+from splitbrain.runner.request import run_trial
 from splitbrain.runner.specify import make_spec
-from splitbrain.runner.trial import run_trial
 
 
 @pytest.mark.parametrize(

@@ -20,7 +20,7 @@ from splitbrain.history.op import NEMESIS, Op
 from splitbrain.results.runs import read_run
 from splitbrain.runner import catalog as catalogs
 from splitbrain.runner.memory_run import run_in_memory
-from splitbrain.runner.trial import run_trial
+from splitbrain.runner.request import run_trial
 
 
 @given(st.sets(st.integers(0, 60), min_size=1, max_size=6), st.integers(61, 200))

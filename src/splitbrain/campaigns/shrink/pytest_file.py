@@ -15,9 +15,9 @@ from splitbrain.campaigns.shrink.spec import faults_of
 from splitbrain.contracts.spec import ScheduledFault, ScriptedOperation, TestSpec
 from splitbrain.contracts.system import System
 from splitbrain.runner.catalog import further_nodes
+from splitbrain.runner.request import ARGUMENTS
 from splitbrain.runner.schedule import schedule_of_rows
 from splitbrain.runner.specify import with_checks
-from splitbrain.runner.trial import ARGUMENTS
 
 _WIDTH = 88
 """The default line length of ruff and black."""
