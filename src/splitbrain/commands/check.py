@@ -326,8 +326,7 @@ def _catalog(load: tuple[str, ...]) -> Catalog:
 
 
 def _check_in_processes(paths: Sequence[Path], request: Request) -> Iterator[PathReport]:
-    from splitbrain.campaigns.drill.jobs import jobs_here
-    from splitbrain.runner.pool import ProcessPool
+    from splitbrain.runner.pool import ProcessPool, jobs_here
 
     encoded_request = msgspec.json.encode(
         request

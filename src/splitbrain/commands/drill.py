@@ -83,8 +83,8 @@ def command(
     """
     from splitbrain.campaigns.drill.execution import Request, perform, prepare
     from splitbrain.campaigns.drill.form import MalformedDrill
-    from splitbrain.campaigns.drill.jobs import jobs_here
     from splitbrain.campaigns.drill.matrix import Catalogs
+    from splitbrain.runner.pool import jobs_here
 
     request = Request(
         file=file,

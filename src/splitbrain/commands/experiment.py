@@ -60,13 +60,13 @@ def command(
     could not be run; 2 the file is malformed; 3 one was left undecided.
     """
     from splitbrain.campaigns.drill.form import MalformedDrill
-    from splitbrain.campaigns.drill.jobs import jobs_here
     from splitbrain.campaigns.drill.matrix import Catalogs, name_of, shipped
     from splitbrain.campaigns.experiment.execution import perform, plan_of
     from splitbrain.campaigns.experiment.form import read_experiment
     from splitbrain.results.experiment.claims import read_claims, write_claims
     from splitbrain.results.experiment.record import EXPERIMENTS
     from splitbrain.runner.judge import worst_exit
+    from splitbrain.runner.pool import jobs_here
 
     shipped_names = tuple(shipped(EXPERIMENTS))
     if claims is not None:

@@ -105,7 +105,6 @@ def command(
     were not served again, or no run was decided.
     """
     from splitbrain.campaigns.drill.in_process import Stop, run_here
-    from splitbrain.campaigns.drill.jobs import jobs_here
     from splitbrain.campaigns.drill.matrix import Catalogs
     from splitbrain.campaigns.hunt.campaign import write_page
     from splitbrain.campaigns.hunt.dask_workers import DaskWorkers
@@ -114,6 +113,7 @@ def command(
     from splitbrain.campaigns.hunt.target import Target
     from splitbrain.campaigns.hunt.workers import LocalWorkers, OneByOne, Workers, why_slow
     from splitbrain.runner.judge import worst_exit
+    from splitbrain.runner.pool import jobs_here
 
     catalogs = Catalogs()
     settings = {

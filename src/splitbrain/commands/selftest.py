@@ -62,13 +62,13 @@ def command(
     Exit code: 0 all were found; 1 one was missed; 3 the campaign was ended early.
     """
     from splitbrain.campaigns.drill.in_process import Stop
-    from splitbrain.campaigns.drill.jobs import jobs_here
     from splitbrain.campaigns.drill.matrix import Catalogs
     from splitbrain.campaigns.hunt.execution import Hunt
     from splitbrain.campaigns.hunt.selftest import bugs_named, hunt_each, selftest_exit
     from splitbrain.campaigns.hunt.target import Target
     from splitbrain.campaigns.hunt.workers import LocalWorkers, why_slow
     from splitbrain.results.hunts import SelftestOutput
+    from splitbrain.runner.pool import jobs_here
 
     catalogs = Catalogs()
     bug_names = bugs_named(bugs, catalogs.of(()))
