@@ -19,9 +19,8 @@ from typing import Protocol
 
 import msgspec
 
-from splitbrain.campaigns.drill.gate import Gate
 from splitbrain.campaigns.drill.matrix import Scenario
-from splitbrain.campaigns.drill.plan import Plan, Turn
+from splitbrain.campaigns.drill.plan import Pace, Plan, Turn
 from splitbrain.campaigns.drill.run_outcome import (
     RerunCommand,
     Run,
@@ -32,6 +31,8 @@ from splitbrain.campaigns.drill.run_outcome import (
 from splitbrain.campaigns.drill.seeds import SeedFile, SeedOutcome
 from splitbrain.campaigns.drill.verdicts import (
     ANOTHER_SHARD,
+    DEADLINE,
+    INTERRUPTED,
     run_status,
     scenario_status,
     skipped_why,
@@ -40,6 +41,41 @@ from splitbrain.errors import SplitbrainError, tell_unforeseen
 from splitbrain.results.drill.outputs import record_json
 from splitbrain.results.drill.record import DrillRecord, RunRecord, ScenarioRecord, Status
 from splitbrain.results.runs import CiJob, at_work, write_bytes
+
+
+class Gate:
+    """Decides before each run, based on the duration of earlier ones."""
+
+    def __init__(
+        self,
+        plan: Plan,
+        *,
+        deadline_s: float | None,
+        clock: Callable[[], float],
+        is_stopped: Callable[[], bool],
+    ) -> None:
+        self._plan = plan
+        self._clock = clock
+        self._is_stopped = is_stopped
+        self._end_s = None if deadline_s is None else clock() + deadline_s
+        self._pace = Pace()
+        self._was_interrupted = False
+
+    def why_not(self, turn: Turn) -> str:
+        """Why a run must not start; empty if it may."""
+        if self._was_interrupted or self._is_stopped():
+            return INTERRUPTED
+        if self._end_s is not None:
+            expected_s = self._pace.expected_s(turn.scenario, self._plan.spec(turn))
+            if expected_s > self._end_s - self._clock():
+                return DEADLINE
+        return ""
+
+    def learn(self, turn: Turn, outcome: RunOutcome) -> None:
+        """Record the outcome of a run."""
+        self._was_interrupted |= outcome.interrupted
+        if outcome.whole:  # the time of a broken run says nothing about others
+            self._pace.learn(turn.scenario, self._plan.spec(turn), outcome.run.seconds)
 
 
 class DrillSettings(msgspec.Struct, frozen=True, kw_only=True):
