@@ -18,7 +18,7 @@ import msgspec
 
 from splitbrain.campaigns.drill.in_process import Stop, rerun_command_here, run_here
 from splitbrain.campaigns.drill.matrix import Catalogs, Scenario
-from splitbrain.campaigns.drill.run_outcome import RunOutcome, make_run
+from splitbrain.campaigns.drill.runner import RunOutcome, make_run
 from splitbrain.harness.driver import Progress
 from splitbrain.runner.pool import requests_of
 

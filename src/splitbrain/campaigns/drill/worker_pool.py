@@ -21,8 +21,7 @@ import msgspec
 
 from splitbrain.campaigns.drill.in_process import Stop
 from splitbrain.campaigns.drill.plan import Plan, estimate_s
-from splitbrain.campaigns.drill.run_outcome import RerunCommand, RunOutcome, outcome_of_error
-from splitbrain.campaigns.drill.runner import Gate
+from splitbrain.campaigns.drill.runner import Gate, RerunCommand, RunOutcome, outcome_of_error
 from splitbrain.campaigns.drill.worker import InProgress, Message, Ready, RunRequest, Started
 from splitbrain.errors import HostError
 from splitbrain.results.runs import point_latest
