@@ -104,8 +104,8 @@ def command(
     Exit code: 0 nothing found; 1 a run failed; 4 runs broke, or this cannot be hunted; 3 clients
     were not served again, or no run was decided.
     """
-    from splitbrain.campaigns.drill.in_process import Stop, run_here
     from splitbrain.campaigns.drill.matrix import Catalogs
+    from splitbrain.campaigns.drill.runner import Stop, run_here
     from splitbrain.campaigns.hunt.campaign import write_page
     from splitbrain.campaigns.hunt.dask_workers import DaskWorkers
     from splitbrain.campaigns.hunt.execution import Hunt, Request

@@ -61,8 +61,8 @@ def command(
 
     Exit code: 0 all were found; 1 one was missed; 3 the campaign was ended early.
     """
-    from splitbrain.campaigns.drill.in_process import Stop
     from splitbrain.campaigns.drill.matrix import Catalogs
+    from splitbrain.campaigns.drill.runner import Stop
     from splitbrain.campaigns.hunt.execution import Hunt
     from splitbrain.campaigns.hunt.selftest import bugs_named, hunt_each, selftest_exit
     from splitbrain.campaigns.hunt.target import Target

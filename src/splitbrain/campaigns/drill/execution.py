@@ -18,10 +18,17 @@ from typing import Any, Protocol
 import msgspec
 
 from splitbrain.campaigns.drill.archive import check_archive, write_archive
-from splitbrain.campaigns.drill.in_process import Stop, rerun_command_here, run_here
 from splitbrain.campaigns.drill.matrix import Catalogs, find_file, read_drill
 from splitbrain.campaigns.drill.plan import Plan, make_plan
-from splitbrain.campaigns.drill.runner import DrillSettings, Effects, RunReport, run_drill
+from splitbrain.campaigns.drill.runner import (
+    DrillSettings,
+    Effects,
+    RunReport,
+    Stop,
+    rerun_command_here,
+    run_drill,
+    run_here,
+)
 from splitbrain.campaigns.drill.seeds import SeedFile
 from splitbrain.campaigns.drill.verdicts import exit_code, run_status
 from splitbrain.campaigns.drill.worker_pool import WorkerPool

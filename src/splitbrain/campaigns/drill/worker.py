@@ -16,9 +16,14 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.campaigns.drill.in_process import Stop, rerun_command_here, run_here
 from splitbrain.campaigns.drill.matrix import Catalogs, Scenario
-from splitbrain.campaigns.drill.runner import RunOutcome, make_run
+from splitbrain.campaigns.drill.runner import (
+    RunOutcome,
+    Stop,
+    make_run,
+    rerun_command_here,
+    run_here,
+)
 from splitbrain.harness.driver import Progress
 from splitbrain.runner.pool import requests_of
 

@@ -19,9 +19,14 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.campaigns.drill.in_process import Stop
 from splitbrain.campaigns.drill.plan import Plan, estimate_s
-from splitbrain.campaigns.drill.runner import Gate, RerunCommand, RunOutcome, outcome_of_error
+from splitbrain.campaigns.drill.runner import (
+    Gate,
+    RerunCommand,
+    RunOutcome,
+    Stop,
+    outcome_of_error,
+)
 from splitbrain.campaigns.drill.worker import InProgress, Message, Ready, RunRequest, Started
 from splitbrain.errors import HostError
 from splitbrain.results.runs import point_latest

@@ -14,10 +14,9 @@ from pathlib import Path
 import msgspec
 
 from splitbrain.campaigns.drill.execution import Reporter, effects_of
-from splitbrain.campaigns.drill.in_process import Stop
 from splitbrain.campaigns.drill.matrix import Catalogs
 from splitbrain.campaigns.drill.plan import Plan, Turn
-from splitbrain.campaigns.drill.runner import DrillSettings, run_drill
+from splitbrain.campaigns.drill.runner import DrillSettings, Stop, run_drill
 from splitbrain.campaigns.drill.verdicts import exit_code
 from splitbrain.campaigns.experiment.form import Experiment
 from splitbrain.results.drill.outputs import record_json

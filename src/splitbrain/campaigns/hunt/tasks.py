@@ -22,8 +22,8 @@ from typing import ClassVar
 
 import msgspec
 
-from splitbrain.campaigns.drill.in_process import Stop, rerun_command_here, run_here
 from splitbrain.campaigns.drill.matrix import Catalogs
+from splitbrain.campaigns.drill.runner import Stop, rerun_command_here, run_here
 from splitbrain.campaigns.hunt.findings import (
     HARNESS,
     cause_of,
