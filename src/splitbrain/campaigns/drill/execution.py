@@ -6,10 +6,13 @@ ended = perform(plan, request, catalogs, reporter)   # the runs; outputs, seeds,
 
 from __future__ import annotations
 
+import contextlib
 import os
 import shlex
+import tarfile
 import time
-from collections.abc import Callable
+import zipfile
+from collections.abc import Callable, Iterable, Iterator
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
@@ -17,7 +20,6 @@ from typing import Any, Protocol
 
 import msgspec
 
-from splitbrain.campaigns.drill.archive import check_archive, write_archive
 from splitbrain.campaigns.drill.matrix import Catalogs, find_file, read_drill
 from splitbrain.campaigns.drill.plan import Plan, make_plan
 from splitbrain.campaigns.drill.runner import (
@@ -33,13 +35,70 @@ from splitbrain.campaigns.drill.seeds import SeedFile
 from splitbrain.campaigns.drill.verdicts import exit_code, run_status
 from splitbrain.campaigns.drill.worker_pool import WorkerPool
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.errors import RequestError, SplitbrainError
+from splitbrain.errors import HostError, RequestError, SplitbrainError
 from splitbrain.results.drill.outputs import write_outputs
 from splitbrain.results.drill.record import DrillRecord
 from splitbrain.results.prune import Pruned, Retention, prune
 from splitbrain.results.runs import ci_job, fresh_directory
 from splitbrain.runner.judge import worst_exit
 from splitbrain.runner.run import Finished
+
+_TAR, _ZIP = (".tar.gz", ".tgz"), (".zip",)
+
+
+def check_archive(path: Path) -> None:
+    """Refuse, before anything starts, a file that could not be written at the end.
+
+    Raises:
+        RequestError: the suffix is unknown, or the directory does not exist.
+    """
+    if not path.name.endswith(_TAR + _ZIP):
+        raise RequestError(f"--archive {path}: the name must end in .tar.gz, .tgz or .zip")
+    if not path.parent.is_dir():
+        raise RequestError(f"--archive {path}: {path.parent} is no directory; make it first")
+
+
+def write_archive(path: Path, directory: Path, runs: Iterable[Path]) -> int:
+    """Write the archive of a drill and some of its runs; returns the number of files in it.
+
+    Raises:
+        HostError: it cannot be written; an older archive is left as it was.
+    """
+    temporary_path = path.with_name(f".{path.name}.{os.getpid()}")
+    root = Path(f"{directory.parent.name}-{directory.name}")
+    try:
+        files = [
+            file
+            for folder in (directory, *runs)
+            for parent in (folder, folder / "logs")
+            if parent.is_dir()
+            for file in sorted(parent.iterdir())
+            # Links and files that are still being written are skipped.
+            if file.is_file() and not file.is_symlink() and not file.name.startswith(".")
+        ]
+        with _open_archive(temporary_path, tar=path.name.endswith(_TAR)) as add:
+            for file in files:
+                # Pruning by another drill may just have removed it.
+                with contextlib.suppress(FileNotFoundError):
+                    add(file, str(root / file.relative_to(directory)))
+        temporary_path.replace(path)
+    except OSError as error:
+        with contextlib.suppress(OSError):
+            temporary_path.unlink()
+        raise HostError(f"cannot write the archive {path}: {error.strerror}") from error
+    return len(files)
+
+
+@contextlib.contextmanager
+def _open_archive(path: Path, *, tar: bool) -> Iterator[Callable[[Path, str], None]]:
+    """A new archive; yields a function that adds a file to it under a name."""
+    if tar:
+        with tarfile.open(path, "w:gz") as archive:
+            yield partial(archive.add, recursive=False)
+    else:
+        with zipfile.ZipFile(path, "w", zipfile.ZIP_DEFLATED, strict_timestamps=False) as file:
+            yield file.write
+
 
 STEP_SUMMARY = "GITHUB_STEP_SUMMARY"
 """Names the file from which GitHub Actions shows a step's summary."""
