@@ -11,27 +11,106 @@ from __future__ import annotations
 
 import contextlib
 import signal
+import sys
+import time
 from collections.abc import Callable, Iterator
+from functools import partial
 from itertools import groupby
-from multiprocessing.connection import wait
+from multiprocessing.connection import Connection, wait
 from pathlib import Path
 from typing import Any
 
 import msgspec
 
+from splitbrain.campaigns.drill.matrix import Catalogs, Scenario
 from splitbrain.campaigns.drill.plan import Plan, estimate_s
 from splitbrain.campaigns.drill.runner import (
     Gate,
     RerunCommand,
     RunOutcome,
     Stop,
+    make_run,
     outcome_of_error,
+    rerun_command_here,
+    run_here,
 )
-from splitbrain.campaigns.drill.worker import InProgress, Message, Ready, RunRequest, Started
 from splitbrain.errors import HostError
+from splitbrain.harness.driver import Progress
 from splitbrain.results.runs import point_latest
-from splitbrain.runner.pool import WorkerProcess
+from splitbrain.runner.pool import WorkerProcess, requests_of
 from splitbrain.substrates.tools.child import describe_exit
+
+_PROGRESS_INTERVAL_S = 0.1
+"""The shortest interval between two reports of a run's progress."""
+
+
+class RunRequest(msgspec.Struct, frozen=True):
+    """Requests one run, with the seed in the scenario's spec."""
+
+    scenario: Scenario
+    store: str
+
+
+class Ready(msgspec.Struct, frozen=True, tag=True):
+    """The process can handle signals from now on."""
+
+
+class Started(msgspec.Struct, frozen=True, tag=True):
+    """The run has a directory."""
+
+    directory: str
+
+
+class InProgress(msgspec.Struct, frozen=True, tag=True):
+    """The progress of the run."""
+
+    state: Progress
+
+
+Message = Ready | Started | InProgress | RunOutcome
+
+
+def serve(fd: int) -> None:
+    """Make the requested runs, until the other end of the connection is closed."""
+    connection = Connection(fd)
+    requests = requests_of(connection, RunRequest)
+    catalogs = Catalogs()
+
+    def send(message: Message) -> None:
+        connection.send_bytes(msgspec.msgpack.encode(message))
+
+    with Stop() as stop:
+        send(Ready())
+        while True:
+            request = requests.get()
+            send(_make(request, catalogs, stop, send))
+
+
+def _make(request: RunRequest, catalogs: Catalogs, stop: Stop, send: Any) -> RunOutcome:
+    directories: list[Path] = []
+    last_sent_s = 0.0
+
+    def on_directory(directory: Path) -> None:
+        directories.append(directory)
+        send(Started(str(directory)))
+
+    def show(state: Progress) -> None:
+        nonlocal last_sent_s
+        if time.monotonic() - last_sent_s >= _PROGRESS_INTERVAL_S:
+            last_sent_s = time.monotonic()
+            send(InProgress(state))
+
+    outcome = make_run(
+        request.scenario,
+        Path(request.store),
+        run=partial(run_here, catalogs, stop, show=show, on_directory=on_directory),
+        rerun_command=partial(rerun_command_here, catalogs),
+        clock=time.monotonic,
+        find_newest_run=lambda _: directories[-1] if directories else None,
+    )
+    sys.stdout.flush()  # what a plug-in has printed
+    return outcome
+
 
 WORTH_S = 5.0
 """If the runs take less than this in total, no further processes are started."""
@@ -53,7 +132,7 @@ class Worker(WorkerProcess):
     """
 
     def __init__(self) -> None:
-        super().__init__("splitbrain.campaigns.drill.worker")
+        super().__init__("splitbrain.campaigns.drill.worker_pool")
         self.turn_index: int | None = None
         self.directory = ""
         self.state: Any = None
