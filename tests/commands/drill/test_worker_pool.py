@@ -11,9 +11,9 @@ from typing import Any
 
 import pytest
 
-from splitbrain.campaigns.drill import worker_pool
+from splitbrain.campaigns.drill import parallel as worker_pool
+from splitbrain.campaigns.drill.parallel import parallel_ranges
 from splitbrain.campaigns.drill.plan import make_plan
-from splitbrain.campaigns.drill.worker_pool import parallel_ranges
 
 MORTAL = """
 import os, signal

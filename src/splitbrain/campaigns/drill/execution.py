@@ -21,6 +21,7 @@ from typing import Any, Protocol
 import msgspec
 
 from splitbrain.campaigns.drill.matrix import Catalogs, find_file, read_drill
+from splitbrain.campaigns.drill.parallel import WorkerPool
 from splitbrain.campaigns.drill.plan import Plan, make_plan
 from splitbrain.campaigns.drill.runner import (
     DrillSettings,
@@ -33,7 +34,6 @@ from splitbrain.campaigns.drill.runner import (
 )
 from splitbrain.campaigns.drill.seeds import SeedFile
 from splitbrain.campaigns.drill.verdicts import exit_code, run_status
-from splitbrain.campaigns.drill.worker_pool import WorkerPool
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import HostError, RequestError, SplitbrainError
 from splitbrain.results.drill.outputs import write_outputs

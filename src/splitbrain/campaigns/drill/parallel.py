@@ -132,7 +132,7 @@ class Worker(WorkerProcess):
     """
 
     def __init__(self) -> None:
-        super().__init__("splitbrain.campaigns.drill.worker_pool")
+        super().__init__("splitbrain.campaigns.drill.parallel")
         self.turn_index: int | None = None
         self.directory = ""
         self.state: Any = None
