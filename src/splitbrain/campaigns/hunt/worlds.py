@@ -11,7 +11,7 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.campaigns.hunt.steering import Choice
+from splitbrain.campaigns.hunt.findings import Knowledge
 from splitbrain.contracts.option import words_of
 from splitbrain.contracts.settings import SETTINGS
 from splitbrain.contracts.spec import Scalar, TestSpec
@@ -31,6 +31,47 @@ from splitbrain.runner.catalog import (
 from splitbrain.runner.draws import possible_faults, with_draws
 from splitbrain.runner.specify import faults_of, make_spec, options_of, with_checks
 from splitbrain.substrates.sim.knobs import drawn_world
+
+_FRESH = 0.5
+"""The share of fresh worlds."""
+_SEEDS = 1_000_000_000
+
+
+class Choice(msgspec.Struct, frozen=True):
+    """The next world.
+
+    Attributes:
+        seed: of the world and its run.
+        near: a similar world, from which most settings are taken; None: a fresh one.
+    """
+
+    seed: int
+    near: TestSpec | None = None
+
+
+class Steering:
+    """The choices of a hunt."""
+
+    def __init__(self, seed: int) -> None:
+        self._random = Random(seed).child("hunt")
+
+    def choose(self, number: int, knowledge: Knowledge) -> Choice:
+        """The world of the run with that number.
+
+        The rarer a place is, the more often it is chosen: in proportion to 1 / (runs that reached it).
+        """
+        stream = self._random.stream(number)
+        seed = stream.randrange(_SEEDS)
+        if stream.random() < _FRESH:
+            return Choice(seed)
+        rarity = {
+            name: 1 / place.runs for name, place in knowledge.places.items() if place.worlds
+        }
+        if not rarity:
+            return Choice(seed)
+        place = knowledge.places[stream.weighted(dict(sorted(rarity.items())))]
+        return Choice(seed, stream.choice(place.worlds))
+
 
 _WORKLOADS: Mapping[str, int] = {
     "kv": 18,
