@@ -106,10 +106,9 @@ def command(
     """
     from splitbrain.campaigns.drill.matrix import Catalogs
     from splitbrain.campaigns.drill.runner import Stop, run_here
-    from splitbrain.campaigns.hunt.campaign import write_page
     from splitbrain.campaigns.hunt.dask_workers import DaskWorkers
     from splitbrain.campaigns.hunt.execution import Hunt, Request
-    from splitbrain.campaigns.hunt.records import Records
+    from splitbrain.campaigns.hunt.records import Records, write_page
     from splitbrain.campaigns.hunt.workers import LocalWorkers, OneByOne, Workers, why_slow
     from splitbrain.campaigns.hunt.worlds import Target
     from splitbrain.runner.judge import worst_exit

@@ -86,8 +86,7 @@ def _print_places(
     rows: Sequence[tuple[str, ...]], directory: Path | None, catalog: Catalog, *, as_json: bool
 ) -> None:
     """``list places``: each with the number of runs that reached it, if there were hunts."""
-    from splitbrain.campaigns.hunt.campaign import coverage
-    from splitbrain.campaigns.hunt.records import Records
+    from splitbrain.campaigns.hunt.records import Records, coverage
 
     records = Records(directory or _HUNT_DIRECTORY)
     if directory is not None and not records.file.exists():

@@ -9,9 +9,8 @@ import msgspec
 import pytest
 
 from splitbrain.campaigns.drill.matrix import Catalogs
-from splitbrain.campaigns.hunt.campaign import write_page
 from splitbrain.campaigns.hunt.findings import Knowledge, Tally
-from splitbrain.campaigns.hunt.records import Records
+from splitbrain.campaigns.hunt.records import Records, write_page
 from splitbrain.cluster.places import PLACES
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.results.hunts import Cause, Finding
