@@ -109,7 +109,7 @@ def command(
     from splitbrain.campaigns.hunt.dask_workers import DaskWorkers
     from splitbrain.campaigns.hunt.execution import Hunt, Request
     from splitbrain.campaigns.hunt.records import Records, write_page
-    from splitbrain.campaigns.hunt.workers import LocalWorkers, OneByOne, Workers, why_slow
+    from splitbrain.campaigns.hunt.tasks import LocalWorkers, OneByOne, Workers, why_slow
     from splitbrain.campaigns.hunt.worlds import Target
     from splitbrain.runner.judge import worst_exit
     from splitbrain.runner.pool import jobs_here

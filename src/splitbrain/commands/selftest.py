@@ -65,7 +65,7 @@ def command(
     from splitbrain.campaigns.drill.runner import Stop
     from splitbrain.campaigns.hunt.execution import Hunt
     from splitbrain.campaigns.hunt.selftest import bugs_named, hunt_each, selftest_exit
-    from splitbrain.campaigns.hunt.workers import LocalWorkers, why_slow
+    from splitbrain.campaigns.hunt.tasks import LocalWorkers, why_slow
     from splitbrain.campaigns.hunt.worlds import Target
     from splitbrain.results.hunts import SelftestOutput
     from splitbrain.runner.pool import jobs_here

@@ -25,8 +25,7 @@ from splitbrain.campaigns.drill.matrix import Catalogs
 from splitbrain.campaigns.hunt import dask_workers
 from splitbrain.campaigns.hunt.code_digest import own_code
 from splitbrain.campaigns.hunt.dask_workers import DaskWorkers, check_address
-from splitbrain.campaigns.hunt.tasks import Outcome, Run, Shrink, perform
-from splitbrain.campaigns.hunt.workers import LocalWorkers
+from splitbrain.campaigns.hunt.tasks import LocalWorkers, Outcome, Run, Shrink, perform
 from splitbrain.cli import main
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import HostError, RequestError

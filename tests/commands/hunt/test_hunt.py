@@ -15,8 +15,15 @@ from splitbrain.campaigns.hunt.execution import Hunt, Request
 from splitbrain.campaigns.hunt.findings import Knowledge, Tally
 from splitbrain.campaigns.hunt.records import Records
 from splitbrain.campaigns.hunt.selftest import hunt_each, selftest_exit
-from splitbrain.campaigns.hunt.tasks import Outcome, Report, Run, Shrink, perform
-from splitbrain.campaigns.hunt.workers import LocalWorkers, OneByOne
+from splitbrain.campaigns.hunt.tasks import (
+    LocalWorkers,
+    OneByOne,
+    Outcome,
+    Report,
+    Run,
+    Shrink,
+    perform,
+)
 from splitbrain.campaigns.hunt.worlds import Choice, Steering
 from splitbrain.cluster.client.region_client import Background
 from splitbrain.commands.hunt import Screen

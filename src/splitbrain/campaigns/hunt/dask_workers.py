@@ -24,8 +24,7 @@ import msgspec
 
 from splitbrain.campaigns.hunt import remote
 from splitbrain.campaigns.hunt.code_digest import own_code
-from splitbrain.campaigns.hunt.tasks import Outcome, Task, outcome_of_error
-from splitbrain.campaigns.hunt.workers import LocalWorkers
+from splitbrain.campaigns.hunt.tasks import LocalWorkers, Outcome, Task, outcome_of_error
 from splitbrain.checkers.verdict import UNKNOWN
 from splitbrain.errors import HostError, RequestError
 from splitbrain.systems.program import need_driver

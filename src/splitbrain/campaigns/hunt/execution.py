@@ -19,8 +19,15 @@ import msgspec
 from splitbrain.campaigns.drill.matrix import Catalogs
 from splitbrain.campaigns.hunt.findings import HARNESS, STUCK, Knowledge, Tally, is_violation
 from splitbrain.campaigns.hunt.records import Records
-from splitbrain.campaigns.hunt.tasks import Outcome, Report, Run, Shrink, Task, command_of
-from splitbrain.campaigns.hunt.workers import Workers
+from splitbrain.campaigns.hunt.tasks import (
+    Outcome,
+    Report,
+    Run,
+    Shrink,
+    Task,
+    Workers,
+    command_of,
+)
 from splitbrain.campaigns.hunt.worlds import Choice, Steering
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import HostError, SplitbrainError

@@ -16,8 +16,7 @@ from splitbrain.campaigns.hunt.code_digest import (
     package_digest,
     read_code,
 )
-from splitbrain.campaigns.hunt.tasks import Task
-from splitbrain.campaigns.hunt.workers import LocalWorkers
+from splitbrain.campaigns.hunt.tasks import LocalWorkers, Task
 
 _POLL_S = 1.0
 _idle: dict[str, list[LocalWorkers]] = {}
