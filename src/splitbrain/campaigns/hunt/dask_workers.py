@@ -22,8 +22,14 @@ from urllib.parse import urlsplit
 
 import msgspec
 
-from splitbrain.campaigns.hunt import remote
-from splitbrain.campaigns.hunt.code_digest import own_code
+from splitbrain.campaigns.hunt import dask_workers as remote
+from splitbrain.campaigns.hunt.code_digest import (
+    Code,
+    imported_files,
+    own_code,
+    package_digest,
+    read_code,
+)
 from splitbrain.campaigns.hunt.tasks import LocalWorkers, Outcome, Task, outcome_of_error
 from splitbrain.checkers.verdict import UNKNOWN
 from splitbrain.errors import HostError, RequestError
@@ -226,3 +232,62 @@ def _versions_of(host: dict[str, Any]) -> str:
     python = ".".join(host["host"]["python"].split(".")[:2])
     version = host["packages"]["splitbrain"]
     return f"{f'splitbrain {version}' if version else 'no splitbrain'} on Python {python}"
+
+
+_POLL_S = 1.0
+_idle: dict[str, list[LocalWorkers]] = {}
+"""The idle processes of each hunt that has not ended."""
+_module_files: dict[str, dict[str, str]] = {}
+"""For each hunt, the files of the modules that its plugins import."""
+_LOADED_DIGEST = package_digest()
+
+
+class CodeDiffers(Exception):
+    """The worker does not have the hunt's code; the message names the difference."""
+
+
+def carry_out(hunt: str, data: bytes, code: bytes) -> bytes:
+    """Carry out a task of a hunt that leaves no files.
+
+    The code is compared before each task, because workers join and files change during a hunt.
+
+    Raises:
+        CodeDiffers: this worker's code is not ``code``.
+        InterruptedError: the hunt has ended.
+    """
+    from distributed import get_worker
+
+    idle = _idle.setdefault(hunt, [])
+    if problem := difference(hunt, code, get_worker()):
+        raise CodeDiffers(problem)
+    workers = idle.pop() if idle else LocalWorkers(1)
+    workers.submit(msgspec.json.decode(data, type=Task))
+    while hunt in _idle:
+        for outcome in workers.outcomes(_POLL_S):
+            idle.append(workers)
+            return msgspec.json.encode(outcome)
+    workers.__exit__()
+    raise InterruptedError("the hunt has ended")
+
+
+def release(hunt: str) -> None:
+    """End the processes of a hunt; the busy ones end within a second or so."""
+    _module_files.pop(hunt, None)
+    for workers in _idle.pop(hunt, ()):
+        workers.__exit__()
+
+
+def difference(hunt: str, code: bytes, dask_worker: Any) -> str:
+    """How this worker's code differs from ``code``, a ``Code`` as JSON; empty if it does not.
+
+    ``Client.run`` passes ``dask_worker``.
+    """
+    expected = msgspec.json.decode(code, type=Code)
+    load = list(expected.plugins)
+    if hunt not in _module_files:
+        files = imported_files(load)
+        _module_files[hunt] = {name: files[name] for name in expected.modules if name in files}
+    actual = read_code(load, _module_files[hunt])
+    if actual.package == expected.package:  # the worker may have loaded it before an upgrade
+        actual = msgspec.structs.replace(actual, package=_LOADED_DIGEST)
+    return expected.difference(actual, dask_worker.address)
