@@ -9,10 +9,9 @@ from hypothesis import strategies as st
 
 from splitbrain.campaigns.shrink import nodes as shrink_nodes
 from splitbrain.campaigns.shrink.execution import shrink_spec, write_small_run
-from splitbrain.campaigns.shrink.lists import minimize
 from splitbrain.campaigns.shrink.nodes import SearchOnNodes
 from splitbrain.campaigns.shrink.pytest_file import python_test
-from splitbrain.campaigns.shrink.search import Search
+from splitbrain.campaigns.shrink.search import Search, minimize
 from splitbrain.checkers.verdict import Anomaly, Result
 from splitbrain.contracts.spec import ScheduledFault, ScriptedOperation, TestSpec
 from splitbrain.history.history import History
