@@ -7,11 +7,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from splitbrain.campaigns.shrink import nodes as shrink_nodes
+from splitbrain.campaigns.shrink import search as shrink_nodes
 from splitbrain.campaigns.shrink.execution import shrink_spec, write_small_run
-from splitbrain.campaigns.shrink.nodes import SearchOnNodes
 from splitbrain.campaigns.shrink.pytest_file import python_test
-from splitbrain.campaigns.shrink.search import Search, minimize
+from splitbrain.campaigns.shrink.search import Search, SearchOnNodes, minimize
 from splitbrain.checkers.verdict import Anomaly, Result
 from splitbrain.contracts.spec import ScheduledFault, ScriptedOperation, TestSpec
 from splitbrain.history.history import History

@@ -8,9 +8,8 @@ from pathlib import Path
 import msgspec
 
 from splitbrain.campaigns.replay import stored_catalog, stored_run
-from splitbrain.campaigns.shrink.nodes import SearchOnNodes
 from splitbrain.campaigns.shrink.pytest_file import file_name, python_test
-from splitbrain.campaigns.shrink.search import Search
+from splitbrain.campaigns.shrink.search import Search, SearchOnNodes
 from splitbrain.campaigns.shrink.spec import repeated_spec
 from splitbrain.checkers.verdict import INVALID
 from splitbrain.contracts.spec import TestSpec
