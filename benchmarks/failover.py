@@ -24,7 +24,7 @@ from splitbrain.contracts.spec import ScheduledFault, TestSpec
 from splitbrain.history.history import History
 from splitbrain.results.runs import read_run
 from splitbrain.runner import catalog as catalogs
-from splitbrain.runner.run import run_spec
+from splitbrain.runner.run import run as run_test
 
 SECOND = 1_000_000_000
 FIRST_S, PERIOD_S, DOWN_S = 6.0, 8.0, 4.0
@@ -94,7 +94,7 @@ def gaps_s(history: History, events: Sequence[Mapping[str, Any]]) -> list[float]
 
 def measure(spec: TestSpec, store: Path) -> tuple[str, list[float]]:
     """Run it: its verdict in a sentence, and its gaps."""
-    finished = run_spec(spec, catalogs.builtin(), store)
+    finished = run_test(spec, catalogs.builtin(), store=store)
     run = read_run(finished.directory)
     return finished.sentence, gaps_s(run.history, run.events)
 

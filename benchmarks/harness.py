@@ -20,7 +20,7 @@ from splitbrain.contracts.test import Test
 from splitbrain.contracts.testbed import NullJournal, RunInfo
 from splitbrain.contracts.workload import Workload
 from splitbrain.env.random import Random
-from splitbrain.harness.driver import run_test
+from splitbrain.harness.driver import drive
 from splitbrain.harness.generator import concurrent_keys, limit, mix
 from splitbrain.history.jsonl import JsonlWriter
 from splitbrain.history.op import Op
@@ -135,8 +135,8 @@ def measure(generator: Any, concurrency: int, seconds: float, path: Path) -> tup
         journal=NullJournal(),
         events=lambda event: None,
     )
-    outcome = asyncio.run(run_test(test, site, Lines(path)))
-    return outcome.ops, outcome.seconds
+    outcome = asyncio.run(drive(test, site, Lines(path)))
+    return outcome.ops, outcome.time_s
 
 
 def main() -> None:

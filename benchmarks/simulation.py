@@ -24,9 +24,9 @@ import msgspec
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.testbed import NullJournal, RunInfo
 from splitbrain.env.random import Random
-from splitbrain.harness.driver import MemoryRecorder, run_test
+from splitbrain.harness.driver import MemoryRecorder, drive
 from splitbrain.runner import catalog as catalogs
-from splitbrain.runner.run import run_spec
+from splitbrain.runner.run import run as run_test
 
 CATALOG = catalogs.builtin()
 
@@ -44,13 +44,13 @@ def simulate(spec: TestSpec) -> int:
         events=recorder.event,
         power="power" in spec.nemesis,
     )
-    return test.substrate.run(lambda: run_test(test, site, recorder)).ops
+    return test.substrate.run(lambda: drive(test, site, recorder)).ops
 
 
 def whole(spec: TestSpec) -> int:
     """``splitbrain run``; the operations that were invoked."""
     with tempfile.TemporaryDirectory() as store:
-        return run_spec(spec, CATALOG, Path(store)).operations
+        return run_test(spec, CATALOG, store=Path(store)).operations
 
 
 def show(what: str, specs: list[TestSpec], run: Callable[[TestSpec], int]) -> None:

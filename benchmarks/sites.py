@@ -18,7 +18,7 @@ from pathlib import Path
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.results.runs import read_run
 from splitbrain.runner import catalog as catalogs
-from splitbrain.runner.run import run_spec
+from splitbrain.runner.run import run as run_test
 
 MODES = ("leader", "follower", "closest", "stale")
 
@@ -42,7 +42,7 @@ def taken_ms(options: argparse.Namespace, mode: str, f: str) -> list[float]:
         },
     )
     with tempfile.TemporaryDirectory() as store:
-        finished = run_spec(spec, catalogs.builtin(), Path(store))
+        finished = run_test(spec, catalogs.builtin(), store=Path(store))
         history = read_run(finished.directory).history
     assert finished.verdict != "invalid", finished.sentence
     return sorted(

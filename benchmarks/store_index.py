@@ -26,7 +26,7 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.results.runs import read_spec, write_bytes
 from splitbrain.results.store_index import SearchPage, StoreIndex
 from splitbrain.runner.catalog import builtin
-from splitbrain.runner.run import run_spec
+from splitbrain.runner.run import run as run_test
 
 SPECS = (
     TestSpec(workload="register", substrate="sim", time_limit_s=20),
@@ -49,7 +49,9 @@ SEARCHES = (
 def make_store(store: Path, runs: int) -> None:
     """Copies of a few real runs, one a minute."""
     with tempfile.TemporaryDirectory(dir=store.parent) as directory:
-        originals = [run_spec(spec, builtin(), Path(directory)).directory for spec in SPECS]
+        originals = [
+            run_test(spec, builtin(), store=Path(directory)).directory for spec in SPECS
+        ]
         begun = datetime(2026, 1, 1, tzinfo=UTC)
         for number in range(runs):
             original = originals[number % len(originals)]

@@ -3,15 +3,27 @@
 from __future__ import annotations
 
 import os
+from pathlib import Path
 from typing import Any
 
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.test import Test
 from splitbrain.contracts.testbed import NullJournal, RunInfo
 from splitbrain.env.random import Random
-from splitbrain.harness.driver import MemoryRecorder, run_test
+from splitbrain.harness.driver import MemoryRecorder, drive
+from splitbrain.runner.catalog import Catalog
+from splitbrain.runner.result import RunResult
+from splitbrain.runner.run import run
 
-__all__ = ["record_run", "run_info"]
+
+def run_in_memory(spec: TestSpec, catalog: Catalog) -> RunResult:
+    return run(spec, catalog, store=None)
+
+
+def run_stored(
+    test: Test | TestSpec, catalog: Catalog, store: Path, **options: Any
+) -> RunResult:
+    return run(test, catalog, store=store, **options)
 
 
 def run_info(spec: TestSpec, directory: object = None, **changes: Any) -> RunInfo:
@@ -32,5 +44,5 @@ def record_run(test: Test, directory: object = None) -> MemoryRecorder:
     power = "power" in spec.nemesis or any("power" in fault.f for fault in spec.schedule)
     ports = tuple(getattr(test.system, "ports", ()))
     info = run_info(spec, directory, events=recorder.event, power=power, ports=ports)
-    test.substrate.run(lambda: run_test(test, info, recorder))
+    test.substrate.run(lambda: drive(test, info, recorder))
     return recorder

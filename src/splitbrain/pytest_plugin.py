@@ -30,12 +30,12 @@ from typing import TYPE_CHECKING, Any, Final, cast
 import pytest
 
 if TYPE_CHECKING:
-    from splitbrain.runner.request import TrialResult
+    from splitbrain.runner.result import WatchedResult
 
 
 _SEED_COUNT: Final = 1_000_000
 _BASE_SEED: Final = "splitbrain_base_seed"
-_RESULTS_KEY: Final = pytest.StashKey[list["TrialResult"]]()
+_RESULTS_KEY: Final = pytest.StashKey[list["WatchedResult"]]()
 _REPETITION: Final = "splitbrain_repetition"
 _EXPECT_VALUES: Final = ("valid", "invalid", "unknown", "any")
 _OUTCOMES: Final = ("fail", "skip")
@@ -193,7 +193,7 @@ class Runner:
         self._item = item
         self._results = item.stash.setdefault(_RESULTS_KEY, [])
 
-    def __call__(self, workload: Any = None, /, **settings: Any) -> TrialResult:
+    def __call__(self, workload: Any = None, /, **settings: Any) -> WatchedResult:
         """Run a test, and return its result, whatever the verdict is.
 
         Args:
@@ -209,7 +209,7 @@ class Runner:
             settings["workload"] = workload
         return self.run(settings)
 
-    def run(self, words: Mapping[str, Any]) -> TrialResult:
+    def run(self, words: Mapping[str, Any]) -> WatchedResult:
         __tracebackhide__ = True
         from splitbrain.errors import SplitbrainError, Unsupported, tell_unforeseen
         from splitbrain.runner.request import run_trial
@@ -291,7 +291,7 @@ def splitbrain_run(request: pytest.FixtureRequest) -> Runner:
 
 
 @pytest.fixture
-def splitbrain(request: pytest.FixtureRequest) -> TrialResult:
+def splitbrain(request: pytest.FixtureRequest) -> WatchedResult:
     """The finished run of the marker ``@pytest.mark.splitbrain(...)``."""
     settings, expect = _marker_settings(request.node), _expected_verdict(request.node)
     settings.pop("expect", None)
@@ -338,7 +338,7 @@ def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> Generator[None, Any, Any]
     """Check the expected verdict before the test; without one, after a test that did not read it."""
     if "splitbrain" not in pyfuncitem.funcargs or not pyfuncitem.stash.get(_RESULTS_KEY, None):
         return (yield)
-    result = cast("TrialResult", pyfuncitem.funcargs["splitbrain"])
+    result = cast("WatchedResult", pyfuncitem.funcargs["splitbrain"])
     expect = _expected_verdict(pyfuncitem)
     if expect not in (None, "any"):
         _require_verdict(result, expect)
@@ -348,7 +348,7 @@ def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> Generator[None, Any, Any]
     return outcome
 
 
-def _require_verdict(result: TrialResult, expect: str) -> None:
+def _require_verdict(result: WatchedResult, expect: str) -> None:
     if result.finished.verdict != expect:
         prefix = "" if expect == "valid" else f"expected {expect}, got "
         pytest.fail(f"{prefix}{result.sentence}", pytrace=False)
@@ -369,7 +369,7 @@ def pytest_runtest_makereport(
     return report
 
 
-def _repeat_lines(item: pytest.Item, result: TrialResult) -> list[str]:
+def _repeat_lines(item: pytest.Item, result: WatchedResult) -> list[str]:
     path = os.path.relpath(item.path, item.config.invocation_params.dir)
     name = "::".join([path, *_stable_id(item).split("::")[1:]])
     command = ["pytest", name, "--splitbrain-seed", str(result.seed)]

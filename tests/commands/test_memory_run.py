@@ -9,8 +9,7 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import Unsupported
 from splitbrain.results.runs import read_run
 from splitbrain.runner import catalog as catalogs
-from splitbrain.runner.memory_run import run_in_memory
-from splitbrain.runner.run import run_spec
+from tests.runs import run_in_memory, run_stored
 
 
 def test_history_and_verdict_are_those_of_a_run_directory(tmp_path):
@@ -25,7 +24,7 @@ def test_history_and_verdict_are_those_of_a_run_directory(tmp_path):
         bugs=("append-no-fsync",),
     )
     in_memory = run_in_memory(spec, catalog)
-    stored = read_run(run_spec(spec, catalog, tmp_path).directory)
+    stored = read_run(run_stored(spec, catalog, tmp_path).directory)
     history_bytes = (stored.path / "history.jsonl").read_bytes()
     assert in_memory.digest == hashlib.sha256(history_bytes).hexdigest()
     assert in_memory.history == stored.history

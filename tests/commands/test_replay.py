@@ -8,7 +8,7 @@ from splitbrain.campaigns.replay import replay
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import RequestError
 from splitbrain.runner import catalog as catalogs
-from splitbrain.runner.run import run_spec
+from tests.runs import run_stored
 
 CATALOG = catalogs.builtin()
 
@@ -18,7 +18,7 @@ def run(tmp_path_factory):
     spec = TestSpec(
         workload="register", substrate="sim", nodes=("n1", "n2", "n3"), time_limit_s=1, seed=3
     )
-    return run_spec(spec, CATALOG, tmp_path_factory.mktemp("store")).directory
+    return run_stored(spec, CATALOG, tmp_path_factory.mktemp("store")).directory
 
 
 @pytest.fixture
@@ -69,5 +69,5 @@ def test_a_run_with_power_loss_and_no_recovery_is_the_same_again(tmp_path):
         seed=1,
         options={"recovery-seconds": 0},
     )
-    directory = run_spec(spec, CATALOG, tmp_path).directory
+    directory = run_stored(spec, CATALOG, tmp_path).directory
     assert replay(directory, CATALOG, tmp_path).outcome == "same"

@@ -15,10 +15,11 @@ from splitbrain.checkers.verdict import Anomaly, Result
 from splitbrain.contracts.spec import ScheduledFault, ScriptedOperation, TestSpec
 from splitbrain.history.history import History
 from splitbrain.history.op import NEMESIS, Op
-from splitbrain.results.runs import read_run
+from splitbrain.results.runs import StoredRun, read_run
 from splitbrain.runner import catalog as catalogs
-from splitbrain.runner.memory_run import run_in_memory
 from splitbrain.runner.request import run_trial
+from splitbrain.runner.result import RunResult
+from tests.runs import run_in_memory
 
 
 @given(st.sets(st.integers(0, 60), min_size=1, max_size=6), st.integers(61, 200))
@@ -68,8 +69,8 @@ def test_a_lost_write_becomes_a_few_lines_of_pytest(tmp_path):
         for seed in range(1, 20)
     )
     run = next(run for run in (run_in_memory(spec, catalog) for spec in specs) if run.kinds)
-    kind = run.kinds[0]
-    shrunk = shrink_spec(run.spec, run.kinds, catalog, seconds=60)
+    kind = run.kinds_in_order[0]
+    shrunk = shrink_spec(run.spec, run.kinds_in_order, catalog, seconds=60)
     assert shrunk.faults <= 2
     assert shrunk.nodes <= 3
     assert shrunk.operations <= 20
@@ -92,7 +93,7 @@ class Nodes:
     def __init__(self):
         self.runs = []
 
-    def run_spec(self, spec, _catalog, store, *, on_directory, progress):
+    def run(self, spec, _catalog, *, store, on_directory, progress):
         directory = store / "register" / str(len(self.runs))
         directory.mkdir(parents=True)
         on_directory(directory)
@@ -123,19 +124,18 @@ class Nodes:
         verdict = "invalid" if fails else "valid"
         result = Result(verdict=verdict, summary="", anomalies=(anomaly,) if fails else ())
         self.runs.append((spec, fails))
-        self.run = SimpleNamespace(spec=spec, history=history, faults=spec.schedule, events=())
-        return SimpleNamespace(directory=directory, result=result, seconds=1, interrupted=False)
-
-    def read_run(self, _directory):
-        return self.run
+        recording = StoredRun(path=directory, spec=spec, history=history, faults=spec.schedule)
+        return RunResult(
+            spec=spec, directory=directory, result=result, sentence="", operations=0, seconds=1,
+            again="", in_memory=recording,
+        )  # fmt: skip
 
 
 def test_on_real_nodes_one_small_run_is_left_and_its_failures_are_counted(
     tmp_path, monkeypatch
 ):
     nodes = Nodes()
-    monkeypatch.setattr(shrink_nodes, "run_spec", nodes.run_spec)
-    monkeypatch.setattr(shrink_nodes, "read_run", nodes.read_run)
+    monkeypatch.setattr(shrink_nodes, "run", nodes.run)
     functions = {30: "lose", 70: "look"}
     spec = TestSpec(
         workload="register",
@@ -163,7 +163,7 @@ def test_on_real_nodes_one_small_run_is_left_and_its_failures_are_counted(
     failures = [fails for tested, fails in nodes.runs if tested == small.spec]
     assert (search.tried, search.failed) == (5, sum(failures)) == (len(failures), sum(failures))
     (directory,) = tmp_path.glob("register/*")
-    assert directory == search.run.finished.directory == (tmp_path / "latest").resolve()
+    assert directory == search.run.directory == (tmp_path / "latest").resolve()
 
 
 @pytest.mark.parametrize(("failed", "runs"), [(5, 3), (1, 14)])

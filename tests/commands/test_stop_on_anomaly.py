@@ -15,9 +15,9 @@ from splitbrain.history.jsonl import JsonlWriter
 from splitbrain.history.op import Op
 from splitbrain.results.runs import read_run
 from splitbrain.runner.catalog import builtin, resolve
-from splitbrain.runner.run import run_resolved
 from splitbrain.runner.specify import make_spec
 from splitbrain.runner.stop_on_anomaly import StopOnAnomaly
+from tests.runs import run_stored
 
 
 def test_a_simulation_ends_at_the_first_violation_each_time_at_the_same_moment(tmp_path):
@@ -29,7 +29,7 @@ def test_a_simulation_ends_at_the_first_violation_each_time_at_the_same_moment(t
     histories = []
     for _ in range(2):
         test = resolve(make_spec(settings, catalog), catalog)
-        finished = run_resolved(test, catalog, tmp_path, stop_on_anomaly=True)
+        finished = run_stored(test, catalog, tmp_path, stop_on_anomaly=True)
         assert finished.verdict == "invalid"
         assert not finished.interrupted  # by the user
         histories.append(read_run(finished.directory).history)

@@ -11,10 +11,11 @@ import pytest
 from msgspec.structs import replace
 
 from splitbrain.contracts.spec import ScheduledFault, TestSpec
-from splitbrain.runner import triggers
+from splitbrain.runner import run as runs
 from splitbrain.runner.catalog import builtin
 from splitbrain.runner.check import CheckOptions, check_path
-from splitbrain.runner.run import Finished, run_spec
+from splitbrain.runner.result import RunResult
+from tests.runs import run_stored
 
 SECOND = 1_000_000_000
 SPEC = TestSpec(
@@ -36,8 +37,8 @@ SPEC = TestSpec(
 )
 
 
-def run(spec: TestSpec, store: Path) -> Finished:
-    return run_spec(spec, builtin(), store, find_triggers=True)
+def run(spec: TestSpec, store: Path) -> RunResult:
+    return run_stored(spec, builtin(), store, find_triggers=True)
 
 
 def test_only_the_fault_that_the_anomaly_needs_is_its_trigger(tmp_path: Path) -> None:
@@ -63,7 +64,7 @@ def test_only_the_fault_that_the_anomaly_needs_is_its_trigger(tmp_path: Path) ->
 def test_without_time_nothing_is_tried_and_the_verdict_is_the_same(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(triggers, "run_in_memory", pytest.fail)
+    monkeypatch.setattr(runs, "run", pytest.fail)
     options = {**SPEC.options, "trigger-seconds": 0}
     finished = run(replace(SPEC, options=options), tmp_path)
     assert finished.verdict == "invalid"
@@ -73,9 +74,7 @@ def test_without_time_nothing_is_tried_and_the_verdict_is_the_same(
 def test_a_signal_ends_the_search_and_the_run_is_told_all_the_same(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(
-        triggers, "run_in_memory", lambda *_: signal.raise_signal(signal.SIGINT)
-    )
+    monkeypatch.setattr(runs, "run", lambda *_, **__: signal.raise_signal(signal.SIGINT))
     finished = run(SPEC, tmp_path)
     assert finished.interrupted, "no further seed begins"
     assert finished.verdict == "invalid"

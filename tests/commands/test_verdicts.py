@@ -174,14 +174,14 @@ def test_over_many_runs_one_that_failed_does_not_hide_the_others(
 ) -> None:
     from splitbrain.runner import run as module
 
-    run_resolved = module.run_resolved
+    run_test = module.run
 
     def second_fails(test, *given, **named):  # type: ignore[no-untyped-def]
         if test.spec.seed == 2:
             raise RecursionError("no end")
-        return run_resolved(test, *given, **named)
+        return run_test(test, *given, **named)
 
-    monkeypatch.setattr(module, "run_resolved", second_fails)
+    monkeypatch.setattr(module, "run", second_fails)
     completed = run(invoke, "--time-limit 2 --test-count 3 --seed 1")
     assert completed.exit_code == 4
     assert completed.stdout.splitlines()[-1] == "3 of 3 runs: 2 valid, 1 error"

@@ -28,7 +28,7 @@ from splitbrain.env.places import (
 from splitbrain.results.anomalies import findings
 from splitbrain.results.report.advice import advice_for
 from splitbrain.runner import catalog as catalogs
-from splitbrain.runner.memory_run import run_in_memory
+from tests.runs import run_in_memory
 
 
 @pytest.mark.parametrize("bugs", [(), ("no-conflict-truncate",)])
@@ -90,7 +90,9 @@ def test_bugs_are_found_before_they_do_harm(bug, workload, kind):
         concurrency=5, rate_hz=50, bugs=(bug,),
     )  # fmt: skip
     assert kind in run_in_memory(spec, catalogs.builtin()).kinds
-    assert run_in_memory(msgspec.structs.replace(spec, bugs=()), catalogs.builtin()).kinds == ()
+    assert (
+        run_in_memory(msgspec.structs.replace(spec, bugs=()), catalogs.builtin()).kinds == set()
+    )
 
 
 def test_a_split_that_loses_a_key(monkeypatch):
@@ -107,7 +109,7 @@ def test_a_split_that_loses_a_key(monkeypatch):
         workload="bank", substrate="sim", nodes=("n1", "n2", "n3"), time_limit_s=3.0, seed=1,
         options={"split-keys": 4}, rate_hz=50,
     )  # fmt: skip
-    assert run_in_memory(spec, catalogs.builtin()).kinds == ()
+    assert run_in_memory(spec, catalogs.builtin()).kinds == set()
     monkeypatch.setattr(Columns, "split_off", lossy)
     assert "different-states" in run_in_memory(spec, catalogs.builtin()).kinds
 
@@ -143,7 +145,7 @@ LATER_VOTERS = {
 
 @pytest.mark.parametrize("spec", LATER_VOTERS.values(), ids=LATER_VOTERS)
 def test_a_commit_needs_a_majority_of_the_voters_at_its_time(spec):
-    assert run_in_memory(spec, catalogs.builtin()).kinds == ()
+    assert run_in_memory(spec, catalogs.builtin()).kinds == set()
 
 
 def test_a_deposed_leader_need_not_know_the_reads_of_its_successor():
@@ -158,7 +160,7 @@ def test_a_deposed_leader_need_not_know_the_reads_of_its_successor():
             "sim-delay-ms": 3.0, "sim-order": "time", "key-skew": 3.0, "read-share": 0.8,
         },
     )  # fmt: skip
-    assert run_in_memory(spec, catalogs.builtin()).kinds == ()
+    assert run_in_memory(spec, catalogs.builtin()).kinds == set()
 
 
 def test_a_vote_is_judged_by_the_log_at_the_time_of_its_request(monkeypatch):
@@ -171,7 +173,7 @@ def test_a_vote_is_judged_by_the_log_at_the_time_of_its_request(monkeypatch):
             "sim-reordering": 0.1,
         },
     )  # fmt: skip
-    assert run_in_memory(spec, catalogs.builtin()).kinds == ()
+    assert run_in_memory(spec, catalogs.builtin()).kinds == set()
     monkeypatch.setattr(Raft, "accepts_log", lambda *_: True)
     spec = TestSpec(
         workload="register", substrate="sim", nodes=("n1", "n2", "n3"), time_limit_s=8.0,
@@ -188,7 +190,7 @@ def test_a_core_that_loses_half_of_a_joint_configuration(monkeypatch):
         nemesis=("change-members",), nemesis_interval_s=1.0, seed=1, rate_hz=20,
         options={"required-faults": "none", "first-stores": "n1,n2,n3"},
     )  # fmt: skip
-    assert run_in_memory(spec, catalogs.builtin()).kinds == ()
+    assert run_in_memory(spec, catalogs.builtin()).kinds == set()
     monkeypatch.setattr(
         Raft, "_set_membership", lambda core, *halves: set_membership(core, *halves[:2])
     )
@@ -215,7 +217,7 @@ def test_a_leader_that_takes_a_new_member_for_its_predecessor(monkeypatch):
         nemesis=("change-members",), nemesis_interval_s=1.0, seed=1, rate_hz=20,
         options={"required-faults": "none"},
     )  # fmt: skip
-    assert run_in_memory(spec, catalogs.builtin()).kinds == ()
+    assert run_in_memory(spec, catalogs.builtin()).kinds == set()
     monkeypatch.setattr(Raft, "_apply_conf", broken)
     assert "unacknowledged-entries" in run_in_memory(spec, catalogs.builtin()).kinds
 
@@ -264,7 +266,7 @@ def test_a_removed_member_must_not_return(monkeypatch):
             "sim-duplicates": 0.5,
         },
     )  # fmt: skip
-    assert run_in_memory(spec, catalogs.builtin()).kinds == ()
+    assert run_in_memory(spec, catalogs.builtin()).kinds == set()
     monkeypatch.setattr(Store, "_create_peer_by_message", broken)
     assert "forgotten-promise" in run_in_memory(spec, catalogs.builtin()).kinds
 
@@ -276,7 +278,7 @@ def test_a_safe_timestamp_needs_applied_entries(monkeypatch):
         rate_hz=50,
         options={"required-faults": "none", "safe-ts-s": 0.1, "slow-appliers": "n1=150,n2=150"},
     )  # fmt: skip
-    assert run_in_memory(spec, catalogs.builtin()).kinds == ()
+    assert run_in_memory(spec, catalogs.builtin()).kinds == set()
     monkeypatch.setattr(
         SafeTimestamps,
         "safe_ts",
@@ -290,7 +292,7 @@ def test_an_id_is_allocated_once(monkeypatch):
         workload="bank", substrate="sim", nodes=("n1", "n2", "n3"), time_limit_s=6.0, seed=1,
         rate_hz=50, options={"required-faults": "none", "split-keys": 5, "id-block": 10},
     )  # fmt: skip
-    assert run_in_memory(spec, catalogs.builtin()).kinds == ()
+    assert run_in_memory(spec, catalogs.builtin()).kinds == set()
     original = IdAllocator.add_block
     monkeypatch.setattr(
         IdAllocator, "add_block", lambda ids, start, end: original(ids, start - 9, end)
@@ -305,7 +307,7 @@ def test_a_node_whose_log_was_truncated_may_lose_data():
     )  # fmt: skip
     run = run_in_memory(spec, catalogs.builtin())
     assert any(fault.f == "start-truncate" for fault in run.faults)
-    assert run.kinds == ()
+    assert run.kinds == set()
 
 
 @pytest.fixture

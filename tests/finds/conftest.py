@@ -103,7 +103,7 @@ def with_one_client(spec: TestSpec) -> TestSpec:
 def run_spec(spec: TestSpec, bug: str) -> FindingRun:
     """Run ``spec`` without files, and judge it."""
     test = catalogs.resolve(spec, CATALOG)
-    history = History(record_run(test).ops)
+    history = record_run(test).history()
     result = judge_run(catalogs.parts_of(test.spec, CATALOG), history)
     probes: Any = next((op.value for op in history if op.f == "probes"), {})
     return FindingRun(

@@ -23,10 +23,11 @@ from splitbrain.contracts.fault import Fault
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import SplitbrainError
 from splitbrain.runner import catalog as catalogs
-from splitbrain.runner.run import Finished, run_spec
+from splitbrain.runner.result import RunResult
 from splitbrain.runner.schedule import find_schedule
 from splitbrain.systems.minitikv.bugs import BUGS
 from splitbrain.systems.minitikv.system import Minitikv
+from tests.runs import run_stored
 
 CATALOG = catalogs.builtin()
 SCHEDULES = Path(__file__).parent / "schedules"
@@ -46,12 +47,12 @@ BY_RANDOM_FAULTS: dict[str, dict[str, Any]] = {
 }
 """Bug -> further fields of the spec that finds it."""
 
-Run = Callable[[int, bool], Finished]
+Run = Callable[[int, bool], RunResult]
 """Makes a run with a seed, with the bug or without it."""
 
 
 def random_faults(bug: str, store: Path) -> Run:
-    def run(seed: int, with_bug: bool) -> Finished:
+    def run(seed: int, with_bug: bool) -> RunResult:
         spec = TestSpec(
             workload="register",
             substrate="local",
@@ -61,7 +62,7 @@ def random_faults(bug: str, store: Path) -> Run:
             nemesis_interval_s=3.0,
             **BY_RANDOM_FAULTS[bug],
         )
-        return run_spec(spec, CATALOG, store)
+        return run_stored(spec, CATALOG, store)
 
     return run
 
@@ -70,15 +71,15 @@ def replay(bug: str, substrate: str, store: Path, finding: Callable[..., TestSpe
     """The run that finds the bug, with recorded faults instead of random ones."""
     schedule = find_schedule(str(SCHEDULES / f"{bug}.jsonl"), Minitikv()).faults
 
-    def run(seed: int, with_bug: bool) -> Finished:
+    def run(seed: int, with_bug: bool) -> RunResult:
         spec = finding(BUGS[bug], seed, with_bug=with_bug, nemesis=())
         spec = msgspec.structs.replace(spec, substrate=substrate, schedule=schedule)
-        return run_spec(spec, CATALOG, store)
+        return run_stored(spec, CATALOG, store)
 
     return run
 
 
-def find_bug(bug: str, run: Run) -> Finished:
+def find_bug(bug: str, run: Run) -> RunResult:
     """Try seeds until one finds the bug; returns the valid run with that seed without the bug."""
     for seed in SEEDS:
         finished = run(seed, True)
@@ -92,7 +93,7 @@ def find_bug(bug: str, run: Run) -> Finished:
     return control
 
 
-def kinds(finished: Finished) -> set[str]:
+def kinds(finished: RunResult) -> set[str]:
     parts = finished.result.checkers.values()
     return {anomaly.kind for part in parts for anomaly in part.anomalies}
 
@@ -114,7 +115,7 @@ def missing_reason(substrate: str) -> str:
 @pytest.mark.processes
 def test_the_demo_finds_its_bug(tmp_path: Path) -> None:
     part = demo_parts(seconds=12.0)[1]
-    finished = run_spec(part.spec, CATALOG, tmp_path)
+    finished = run_stored(part.spec, CATALOG, tmp_path)
     assert finished.verdict == "invalid", finished.sentence
     assert kinds(finished) & set(BUGS["ack-on-append"].anomalies)
     assert finished.report.is_file()

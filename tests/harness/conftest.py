@@ -14,7 +14,7 @@ from splitbrain.contracts.test import Test
 from splitbrain.contracts.testbed import NodeCrash, NodeState
 from splitbrain.contracts.workload import Workload
 from splitbrain.errors import Definite, NodeFailed
-from splitbrain.harness.driver import MemoryRecorder, run_test
+from splitbrain.harness.driver import MemoryRecorder, drive
 from splitbrain.harness.generator import mix
 from splitbrain.substrates.sim.loop import SimLoop
 from tests.runs import run_info
@@ -242,6 +242,21 @@ def _workload(final):
     )
 
 
+class ToyRecorder(MemoryRecorder):
+    """Also keeps the operations as objects, and how many of them have been flushed."""
+
+    def __init__(self):
+        super().__init__()
+        self.ops, self.flushed = [], 0
+
+    def op(self, op):
+        super().op(op)
+        self.ops.append(op)
+
+    def flush(self):
+        self.flushed = len(self.ops)
+
+
 class Toy:
     """One toy test and its parts; ``run`` returns its outcome."""
 
@@ -249,7 +264,7 @@ class Toy:
         self.data, self.answers, self.refuse_open, self.opened = {}, {}, {}, []
         self.closed_sessions, self.boot_s = 0, 0.5
         self.testbed = None
-        self.recorder = MemoryRecorder()
+        self.recorder = ToyRecorder()
         self.system = ToySystem(self)
         self.nemesis = ToyNemesis(self)
         self.packages = None
@@ -291,7 +306,7 @@ class Toy:
             running = asyncio.get_running_loop()
             stop = asyncio.Event()
             task = running.create_task(
-                run_test(
+                drive(
                     self.test(),
                     self.run_info(),
                     self.recorder,

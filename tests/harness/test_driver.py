@@ -45,7 +45,7 @@ def test_a_quiet_run_from_beginning_to_end(toy):
     outcome = run.run()
     ops = run.recorder.ops
     check_well_formed(ops)
-    assert outcome.status == "finished"
+    assert not outcome.interrupted
     assert outcome.ops == len(run.ops(type="invoke"))
     assert [op.value["phase"] for op in run.ops(f="phase")] == ["main", "heal", "final", "end"]
     phases = run.phases()
@@ -409,7 +409,7 @@ def test_what_servers_say_of_their_settings_is_kept_with_the_run(toy):
 
 def test_a_nemesis_that_raises_is_recorded_and_the_run_goes_on(toy):
     run = toy(schedule=(ScheduledFault(time_ns=SECOND, f="start-kill", targets=("n9",)),))
-    assert run.run().status == "finished"
+    assert not run.run().interrupted
     failures = [op for op in run.ops(f="start-kill") if op.error]
     assert [op.error for op in failures] == ["KeyError: 'n9'"]
 
@@ -456,8 +456,8 @@ def test_an_interrupted_run_heals_closes_and_says_so(toy):
     schedule = (ScheduledFault(time_ns=SECOND, f="start-kill", targets=("n1",), id="k"),)
     run = toy(time_limit_s=1000.0, schedule=schedule, final=repeat({"f": "read"}))
     outcome = run.run(stop_at=3.0)
-    assert outcome.status == "interrupted"
-    assert outcome.seconds < 8
+    assert outcome.interrupted
+    assert outcome.time_s < 8
     check_well_formed(run.recorder.ops)
     assert run.recorder.ops[-1].value == {"phase": "end", "interrupted": True}
     assert run.testbed.node("n1").status == "running"
@@ -469,8 +469,8 @@ def test_an_interruption_does_not_wait_for_operations_that_hang(toy):
     schedule = (ScheduledFault(time_ns=SECOND, f="start-pause", targets=("n1", "n2"), id="p"),)
     run = toy(time_limit_s=1000.0, schedule=schedule, options={"op-timeout": 100})
     outcome = run.run(stop_at=3.0)
-    assert outcome.status == "interrupted"
-    assert outcome.seconds < 12
+    assert outcome.interrupted
+    assert outcome.time_s < 12
     check_well_formed(run.recorder.ops)
     unfinished_ops = [op for op in run.ops(type="info") if op.process >= 0]
     assert {op.error for op in unfinished_ops} == {"interrupted: the test was ended"}
@@ -481,8 +481,8 @@ def test_an_interruption_before_the_system_serves_ends_at_once(toy):
     run = toy()
     run.boot_s = 50.0
     outcome = run.run(stop_at=1.0)
-    assert outcome.status == "interrupted"
-    assert outcome.seconds < 2
+    assert outcome.interrupted
+    assert outcome.time_s < 2
     assert run.testbed.closed
 
 
@@ -629,7 +629,7 @@ def test_faults_that_the_user_marks_stand_in_the_history_like_any_other(toy):
 def test_on_a_real_loop(toy):
     run = toy(time_limit_s=0.5, rate_hz=200.0)
     run.boot_s = 0.0
-    assert run.run(real=True).status == "finished"
+    assert not run.run(real=True).interrupted
     check_well_formed(run.recorder.ops)
     phases = run.phases()
     main = [op for op in run.ops(type="invoke") if op.time_ns < phases["heal"].time_ns]

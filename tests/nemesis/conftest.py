@@ -321,7 +321,7 @@ def run_small_cluster(
     test = catalog.resolve(TestSpec(workload=workload, **{**small, **fields}), CATALOG)
     if deaf:
         test = msgspec.structs.replace(test, substrate=DeafSubstrate(test.substrate))
-    history = History(record_run(test, directory).ops)
+    history = record_run(test, directory).history()
     return history, judge_run(catalog.parts_of(test.spec, CATALOG), history)
 
 

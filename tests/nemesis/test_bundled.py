@@ -13,7 +13,7 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.nemesis import bundled, described, faults, options, schedulable
 from splitbrain.results.runs import read_run
 from splitbrain.runner import catalog
-from splitbrain.runner.run import run_spec
+from tests.runs import run_stored
 
 HICCUP = """
 from splitbrain.contracts.option import Option
@@ -58,7 +58,7 @@ def test_a_new_file_is_a_new_fault(tmp_path: Path) -> None:
     assert described()["hiccup"].words == "a node stands still"
     assert "hiccup-roles" in options()
     spec = TestSpec(workload="register", substrate="sim", nemesis=("hiccup",), time_limit_s=12)
-    finished = run_spec(spec, names, tmp_path / "store")
+    finished = run_stored(spec, names, tmp_path / "store")
     assert finished.verdict == "valid", finished.sentence
     bands = fault_bands(read_run(finished.directory).history)
     assert bands

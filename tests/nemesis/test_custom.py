@@ -19,9 +19,9 @@ from splitbrain.nemesis.faults.nodes import NodeFamily
 from splitbrain.nemesis.packages import make_packages
 from splitbrain.results.runs import read_run
 from splitbrain.runner import catalog
-from splitbrain.runner.run import run_spec
 from splitbrain.runner.schedule import find_schedule
 from splitbrain.systems.minitikv.system import Minitikv
+from tests.runs import run_stored
 
 from .conftest import Stand, effects
 
@@ -87,7 +87,7 @@ def test_a_fault_of_ones_own_takes_its_turns_and_must_be_proven(
     load, tmp_path: Path, action: str, verdict: str
 ) -> None:
     names = load(OWN.replace("ACTION", repr(action)))
-    finished = run_spec(SPEC, names, tmp_path / "store")
+    finished = run_stored(SPEC, names, tmp_path / "store")
     assert finished.verdict == verdict, finished.sentence
     if verdict == "unknown":
         assert finished.result.reason == "no-effect"
@@ -98,7 +98,7 @@ def test_a_fault_of_ones_own_takes_its_turns_and_must_be_proven(
     schedule = find_schedule(str(finished.directory / "faults.jsonl"), Minitikv()).faults
     repeated_spec = msgspec.structs.replace(SPEC, nemesis=(), schedule=schedule)
     repeated_faults = read_run(
-        run_spec(repeated_spec, names, tmp_path / "store").directory
+        run_stored(repeated_spec, names, tmp_path / "store").directory
     ).faults
     assert [(f.f, f.targets) for f in repeated_faults] == [(f.f, f.targets) for f in faults]
 
@@ -107,7 +107,7 @@ def test_a_fault_of_ones_own_may_be_over_at_once(load, tmp_path: Path) -> None:
     text = OWN.replace("ACTION", "'transfer-leader'")
     text = text.replace("    faults = ", "    faults = one_shot = ")
     text = text.replace('targets=("one",)', 'targets=("one",), lasting=False')
-    finished = run_spec(SPEC, load(text), tmp_path / "store")
+    finished = run_stored(SPEC, load(text), tmp_path / "store")
     assert finished.verdict == "valid", finished.sentence
     run = read_run(finished.directory)
     assert {fault.f for fault in run.faults} == {"start-unrest"}
@@ -331,7 +331,7 @@ def test_a_harm_that_was_never_seen_is_not_seen_no_more(sim, tmp_path: Path, loa
         "NEMESES = {'never': splitbrain.fault('never', hurt, mend, seen)}\n"
     )
     spec = msgspec.structs.replace(SPEC, nemesis=("never",), time_limit_s=15)
-    finished = run_spec(spec, names, tmp_path / "store")
+    finished = run_stored(spec, names, tmp_path / "store")
     assert finished.sentence == (
         "UNKNOWN: no effect: the fault never was never shown to take effect: its start ended in "
         f"RuntimeError: no rights; no anomaly in {finished.operations} operations."

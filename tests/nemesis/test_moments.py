@@ -9,8 +9,8 @@ from splitbrain.checkers.bands import NO_MOMENT
 from splitbrain.contracts.spec import ScheduledFault, TestSpec
 from splitbrain.errors import UnknownName, Unsupported
 from splitbrain.runner import catalog as catalogs
-from splitbrain.runner.memory_run import run_in_memory
 from splitbrain.runner.schedule import find_schedule, fit_schedule
+from tests.runs import run_in_memory
 
 
 async def hand_over(stand, fault=None, **parameters):

@@ -9,7 +9,7 @@ import pytest
 
 from splitbrain.contracts.spec import ScheduledFault, TestSpec
 from splitbrain.runner import catalog
-from splitbrain.runner.run import run_spec
+from tests.runs import run_stored
 
 
 def test_a_fault_that_never_ended_is_written_as_it_was_asked(tmp_path: Path) -> None:
@@ -18,7 +18,7 @@ def test_a_fault_that_never_ended_is_written_as_it_was_asked(tmp_path: Path) -> 
     fault = ScheduledFault(time_ns=3 * 10**9, f="start-kill", targets=("n9",), id="k")
     spec = TestSpec(workload="register", substrate="sim", time_limit_s=5, schedule=(fault,))
     with pytest.raises(Exception, match="unknown target 'n9'"):
-        run_spec(spec, names, tmp_path)
+        run_stored(spec, names, tmp_path)
     (directory,) = {path.parent for path in tmp_path.glob("*/*/faults.jsonl")}
     (line,) = (directory / "faults.jsonl").read_bytes().splitlines()
     assert msgspec.json.decode(line, type=ScheduledFault) == fault

@@ -21,8 +21,8 @@ from splitbrain.nemesis.rotation import Overrides
 from splitbrain.nemesis.waves import WAVE_SIZE, waves
 from splitbrain.runner import catalog as catalogs
 from splitbrain.runner.draws import with_draws
-from splitbrain.runner.run import run_spec
 from splitbrain.runner.specify import make_spec
+from tests.runs import run_stored
 
 from .conftest import MOVES, ToyFamily, nemesis_operations, operations
 
@@ -148,7 +148,7 @@ def test_the_command_of_a_run_repeats_it_byte_for_byte(tmp_path: Path) -> None:
         nemesis=("kill", "pause"),
         options={"check": "replicas"},
     )
-    first = run_spec(with_draws(spec, CATALOG), CATALOG, tmp_path / "first")
+    first = run_stored(with_draws(spec, CATALOG), CATALOG, tmp_path / "first")
     words = shlex.split(first.again)[1:]
     assert "all" not in words
     CliRunner().invoke(main, [*words, "--store", str(tmp_path / "second")])
@@ -172,7 +172,7 @@ def test_a_transfer_does_not_hold_up_what_is_scheduled_behind_it(
     ]
     schedule_ = tuple([cut, *plan] if hindered else plan[:3])
     spec = TestSpec(workload="register", substrate="sim", time_limit_s=12, schedule=schedule_)
-    finished = run_spec(spec, CATALOG, tmp_path)
+    finished = run_stored(spec, CATALOG, tmp_path)
     assert finished.verdict == "valid", finished.sentence
     start_times_ns = {
         (op.f, op.value["id"]): op.time_ns for op, _ in nemesis_operations(finished.directory)

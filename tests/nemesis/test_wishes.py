@@ -24,8 +24,8 @@ from splitbrain.nemesis.faults.nodes import NodeFamily
 from splitbrain.nemesis.faults.partition import SHAPES, PartitionFamily
 from splitbrain.nemesis.rotation import Overrides, Plan, PlannedFault
 from splitbrain.runner import catalog as catalogs
-from splitbrain.runner.run import run_spec
 from splitbrain.substrates.sim import SimSubstrate
+from tests.runs import run_stored
 
 from .conftest import nemesis_operations
 
@@ -121,7 +121,7 @@ def test_a_run_has_the_shapes_targets_and_quiet_times_that_it_was_asked_for(
     spec = msgspec.structs.replace(
         SPEC, options=options, time_limit_s=60, rate_hz=20, seed=seed
     )
-    finished = run_spec(spec, CATALOG, tmp_path)
+    finished = run_stored(spec, CATALOG, tmp_path)
     assert finished.verdict == "valid", finished.sentence
     ops = nemesis_operations(finished.directory)
     cuts = [

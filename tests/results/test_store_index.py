@@ -24,7 +24,7 @@ from splitbrain.results.store_index.query import BadQuery, parse
 from splitbrain.results.stored_result import StoredResult
 from splitbrain.runner.catalog import builtin
 from splitbrain.runner.check import CheckOptions, check_path
-from splitbrain.runner.run import run_spec
+from tests.runs import run_stored
 
 WORDS = ("stale", "read", "of", "key", "lost", "write", "7", "17")
 SPECS = {
@@ -158,7 +158,7 @@ def damage(file: Path, rng: random.Random) -> None:
 def test_an_entry_says_what_the_command_line_printed(tmp_path: Path) -> None:
     catalog, store = builtin(), tmp_path / "store"
     spec = TestSpec(workload="register", substrate="sim", time_limit_s=3, seed=7)
-    finished = run_spec(spec, catalog, store)
+    finished = run_stored(spec, catalog, store)
     index = StoreIndex(store, cache=tmp_path / "cache")
     (entry,) = index.search("seed:7 on:sim").entries
     assert entry.sentence == finished.sentence

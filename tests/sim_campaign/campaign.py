@@ -171,9 +171,9 @@ def _main(request: Request) -> None:
 
 def _run(spec: Any, catalog: Any, store: Path) -> RunSummary:
     from splitbrain.results.runs import read_run
-    from splitbrain.runner.run import run_spec
+    from splitbrain.runner.run import run as run_test
 
-    finished = run_spec(spec, catalog, store)
+    finished = run_test(spec, catalog, store=store)
     run = read_run(finished.directory)
     elected = [e["time_ns"] for e in run.events if e["kind"] == "leader"]
     return RunSummary(

@@ -22,7 +22,6 @@ from splitbrain.contracts.spec import ScheduledFault
 from splitbrain.contracts.testbed import Links
 from splitbrain.env.random import Random
 from splitbrain.errors import HarnessError, NodeFailed
-from splitbrain.history.history import History
 from splitbrain.runner import catalog
 from splitbrain.runner.judge import judge_run
 from splitbrain.systems.maelstrom import Maelstrom
@@ -70,7 +69,7 @@ def run(directory: Path, workload: str, program: str, **settings: Any) -> Result
     spec = TestSpec(workload=workload, system="maelstrom", options=options, **fields)
     names = catalog.builtin()
     test = catalog.resolve(spec, names)
-    history = History(record_run(test, directory).ops)
+    history = record_run(test, directory).history()
     return judge_run(catalog.parts_of(test.spec, names), history)
 
 

@@ -17,7 +17,7 @@ from splitbrain.history.history import History
 from splitbrain.history.op import Op
 from splitbrain.runner import catalog as catalogs
 from splitbrain.runner.judge import judge_run
-from splitbrain.runner.memory_run import run_in_memory
+from tests.runs import run_in_memory
 
 SECONDS = 3.0
 

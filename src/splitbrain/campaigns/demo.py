@@ -15,9 +15,11 @@ import msgspec
 
 from splitbrain.checkers.verdict import Verdict
 from splitbrain.contracts.spec import ScheduledFault, TestSpec
+from splitbrain.env.signals import Signals
 from splitbrain.runner.catalog import Catalog
 from splitbrain.runner.judge import worst_exit
-from splitbrain.runner.run import Finished, run_spec
+from splitbrain.runner.result import RunResult
+from splitbrain.runner.run import run
 
 
 class Part(msgspec.Struct, frozen=True, kw_only=True):
@@ -79,7 +81,7 @@ def run_demo(
     parts: Sequence[Part],
     *,
     on_start: Callable[[Part], Callable[[Any], None] | None],
-    on_end: Callable[[Part, Finished], None],
+    on_end: Callable[[Part, RunResult], None],
     own_process: bool = False,
 ) -> int:
     """Run the parts one after the other; ``on_start`` may return a callback for a part's progress.
@@ -90,8 +92,12 @@ def run_demo(
     """
     codes = []
     for part in parts:
-        finished = run_spec(
-            part.spec, catalog, store, progress=on_start(part), own_process=own_process
+        finished = run(
+            part.spec,
+            catalog,
+            store=store,
+            progress=on_start(part),
+            signals=Signals(own_process=own_process),
         )
         on_end(part, finished)
         if finished.verdict == part.expect:

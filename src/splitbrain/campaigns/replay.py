@@ -23,14 +23,14 @@ from splitbrain.results.runs import StoredRun, is_run, read_run, read_spec
 from splitbrain.runner import catalog as catalogs
 from splitbrain.runner.catalog import Catalog, parts_of
 from splitbrain.runner.judge import judge_run
-from splitbrain.runner.memory_run import run_in_memory
-from splitbrain.runner.run import Finished, run_spec
+from splitbrain.runner.result import RunResult
+from splitbrain.runner.run import run
 
 
 class ReplayResult(ReplayOutput, frozen=True, kw_only=True):
     """The result of the repetition; ``finished`` is the new run on real nodes."""
 
-    finished: Finished | None = None
+    finished: RunResult | None = None
 
     @property
     def output(self) -> ReplayOutput:
@@ -52,10 +52,10 @@ def replay(directory: Path, catalog: Catalog, store: Path) -> ReplayResult:
         RequestError: the directory holds no run, or its history is empty.
         NewerStore: a newer version wrote it.
     """
-    run = stored_run(directory)
-    if run.spec.substrate == "sim":
-        return _replay_simulated(run, catalog)
-    return _replay_on_nodes(run, catalog, store)
+    original = stored_run(directory)
+    if original.spec.substrate == "sim":
+        return _replay_simulated(original, catalog)
+    return _replay_on_nodes(original, catalog, store)
 
 
 def stored_catalog(directory: Path, load: Sequence[str]) -> Catalog:
@@ -71,22 +71,22 @@ def stored_run(directory: Path) -> StoredRun:
     Raises:
         RequestError: its history is empty.
     """
-    run = read_run(directory)
-    if not len(run.history):
+    original = read_run(directory)
+    if not len(original.history):
         raise RequestError(f"{directory}: the run ended before its first operation")
-    return run
+    return original
 
 
 # --- in simulation --------------------------------------------------------------------------------
 
 
-def _replay_simulated(run: StoredRun, catalog: Catalog) -> ReplayResult:
-    stored, partial = _comparable_part(run.history)
-    repeated = run_in_memory(run.spec, catalog).history
+def _replay_simulated(original: StoredRun, catalog: Catalog) -> ReplayResult:
+    stored, partial = _comparable_part(original.history)
+    repeated = run(original.spec, catalog, store=None).history
     index = _first_difference(stored, repeated, whole=not partial)
     if index is None:
         return ReplayResult(outcome="same", events=len(stored), partial=partial)
-    second_repetition = run_in_memory(run.spec, catalog).history
+    second_repetition = run(original.spec, catalog, store=None).history
     if _first_difference(repeated, second_repetition, whole=True) is not None:
         why = (
             "two repetitions differ from each other, too: something in the test is not deterministic, "
@@ -138,13 +138,11 @@ def _line(history: History, index: int) -> str | None:
 # --- on real nodes --------------------------------------------------------------------------------
 
 
-def _replay_on_nodes(run: StoredRun, catalog: Catalog, store: Path) -> ReplayResult:
-    result = run.result or judge_run(parts_of(run.spec, catalog), run.history)
-    finished = run_spec(repeated_spec(run.spec, run.history), catalog, store)
+def _replay_on_nodes(original: StoredRun, catalog: Catalog, store: Path) -> ReplayResult:
+    result = original.result or judge_run(parts_of(original.spec, catalog), original.history)
+    finished = run(repeated_spec(original.spec, original.history), catalog, store=store)
     before = _verdict_text(result.verdict, [anomaly.kind for anomaly in result.evidence])
-    now = _verdict_text(
-        finished.verdict, [anomaly.kind for anomaly in finished.result.evidence]
-    )
+    now = _verdict_text(finished.verdict, finished.kinds_in_order)
     return ReplayResult(
         outcome="same" if result.verdict == finished.verdict else "different",
         before=before,
@@ -154,7 +152,7 @@ def _replay_on_nodes(run: StoredRun, catalog: Catalog, store: Path) -> ReplayRes
     )
 
 
-def _verdict_text(verdict: str, kinds: list[str]) -> str:
+def _verdict_text(verdict: str, kinds: Sequence[str]) -> str:
     """A verdict with the kinds of its anomalies.
 
     >>> _verdict_text("invalid", ["lost-write", "stale-read", "lost-write"])

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import json
 import math
-import os
 import time
 from collections.abc import Iterator, Sequence
 from functools import cache
@@ -326,62 +325,23 @@ def _catalog(load: tuple[str, ...]) -> Catalog:
 
 
 def _check_in_processes(paths: Sequence[Path], request: Request) -> Iterator[PathReport]:
-    from splitbrain.runner.pool import ProcessPool, jobs_here
+    from splitbrain.runner.pool import WorkerExit, WorkerPool, jobs_here
 
-    encoded_request = msgspec.json.encode(
-        request
-    )  # unlike msgpack, JSON has integers of any size
     job_bytes = math.ceil(request.options.budget_mb) << 20
     pending_paths = iter(enumerate(paths))
-    reports: dict[int, PathReport] = {}
-    with ProcessPool[int](__name__, min(len(paths), jobs_here(job_bytes))) as pool:
-        for next_index in range(len(paths)):
+    reports: dict[int, PathReport | WorkerExit] = {}
+    with WorkerPool[int](min(len(paths), jobs_here(job_bytes))) as pool:
+        for next_index, next_path in enumerate(paths):
             while True:
                 for _, (index, path) in zip(range(pool.free), pending_paths, strict=False):
-                    pool.send(
-                        index, msgspec.msgpack.encode((os.fsencode(path), encoded_request))
-                    )
+                    pool.submit(index, _judge_or_explain, path, request)
                 if next_index in reports:
                     break
-                for index, answer in pool.receive():
-                    reports[index] = _decode_report(paths[index], answer)
-            yield reports.pop(next_index)
-
-
-def _decode_report(path: Path, answer: bytes | int) -> PathReport:
-    if isinstance(answer, bytes):
-        return PathReport(**json.loads(answer))
-    from splitbrain.substrates.tools.child import describe_exit
-
-    reason = describe_exit(answer)
-    return _error_report(
-        path, HostError(f"{path}: the process that checked it has ended ({reason})")
-    )
-
-
-def serve(fd: int) -> None:
-    """Check paths in this process, until the other end of the connection is closed.
-
-    Args:
-        fd: file descriptor of the connection.
-    """
-    from multiprocessing.connection import Connection
-
-    from splitbrain.runner.pool import requests_of
-
-    connection = Connection(fd)
-    requests = requests_of(connection, tuple[bytes, bytes])
-    while True:
-        path, encoded_request = requests.get()
-        report = _judge_or_explain(Path(os.fsdecode(path)), _decode_request(encoded_request))
-        connection.send_bytes(json.dumps(msgspec.structs.asdict(report)).encode())
-
-
-@cache
-def _decode_request(encoded_request: bytes) -> Request:
-    from splitbrain.runner.check_options import CheckOptions
-
-    request = msgspec.json.decode(encoded_request, type=Request)
-    return msgspec.structs.replace(
-        request, options=msgspec.convert(request.options, CheckOptions)
-    )
+                reports.update(pool.results())
+            report = reports.pop(next_index)
+            if isinstance(report, WorkerExit):
+                problem = (
+                    f"{next_path}: the process that checked it has ended ({report.reason})"
+                )
+                report = _error_report(next_path, HostError(problem))
+            yield report

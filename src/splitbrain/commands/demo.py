@@ -20,7 +20,7 @@ from splitbrain.commands.output import (
 
 if TYPE_CHECKING:
     from splitbrain.campaigns.demo import Part
-    from splitbrain.runner.run import Finished
+    from splitbrain.runner.result import RunResult
 
 
 @click.command("demo")
@@ -46,7 +46,7 @@ def command(seconds: float, seed: int, on: str, store: Path) -> None:
         live.restart()
         return live
 
-    def on_end(part: Part, finished: Finished) -> None:
+    def on_end(part: Part, finished: RunResult) -> None:
         live.clear()
         print_finished(finished)
         if finished.verdict != part.expect:

@@ -5,8 +5,6 @@ from __future__ import annotations
 import secrets
 import sys
 from collections.abc import Callable, Sequence
-from contextlib import ExitStack
-from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -28,7 +26,7 @@ from splitbrain.commands.output import (
     size_text,
 )
 from splitbrain.contracts.settings import SETTINGS, duration_words
-from splitbrain.errors import HostError, RequestError
+from splitbrain.errors import RequestError
 from splitbrain.results.text import plural
 
 if TYPE_CHECKING:
@@ -105,14 +103,10 @@ def command(
     were not served again, or no run was decided.
     """
     from splitbrain.campaigns.drill.matrix import Catalogs
-    from splitbrain.campaigns.drill.runner import Stop, run_here
-    from splitbrain.campaigns.hunt.dask_workers import DaskWorkers
-    from splitbrain.campaigns.hunt.execution import Hunt, Request
-    from splitbrain.campaigns.hunt.records import Records, write_page
-    from splitbrain.campaigns.hunt.tasks import LocalWorkers, OneByOne, Workers, why_slow
+    from splitbrain.campaigns.hunt.execution import Request, run_hunt
+    from splitbrain.campaigns.hunt.tasks import why_slow
     from splitbrain.campaigns.hunt.worlds import Target
     from splitbrain.runner.judge import worst_exit
-    from splitbrain.runner.pool import jobs_here
 
     catalogs = Catalogs()
     settings = {
@@ -135,42 +129,13 @@ def command(
     screen = Screen(as_json=as_json)
     for reason in why_slow() if target.simulated else ():
         click.echo(f"note: {reason}", err=True)
-    with ExitStack() as stack:
-        stop = stack.enter_context(Stop())
-        sequential_workers = OneByOne(
-            catalogs, partial(run_here, catalogs, stop, show=screen.live)
-        )
-        workers: Workers = sequential_workers
-        if target.simulated:
-            workers = processes = stack.enter_context(LocalWorkers(jobs or jobs_here()))
-        if dask:
-            workers = stack.enter_context(DaskWorkers(dask, arguments["load"], processes))
-
-        def is_scheduler_lost() -> bool:
-            return isinstance(workers, DaskWorkers) and workers.lost
-
-        outcome = Hunt(
-            request,
-            world=target.world,
-            workers=workers,
-            reporter=screen,
-            catalogs=catalogs,
-            stopped=lambda: (
-                stop.is_requested or sequential_workers.interrupted or is_scheduler_lost()
-            ),
-        ).run()
-        scheduler_lost = is_scheduler_lost()
-    records = Records(request.directory)
-    page: Path | None = records.page
-    try:
-        write_page(records, outcome.total, catalogs.of(arguments["load"]), catalogs)
-    except HostError as error:  # the hunt's result stands without its page
-        screen.complain(str(error))
-        page = None
-    screen.end(request, outcome, target.places, page)
-    if scheduler_lost:
+    outcome = run_hunt(
+        target, request, catalogs, screen, jobs=jobs, dask=dask, progress=screen.live
+    )
+    screen.end(request, outcome, target.places, outcome.page)
+    if outcome.lost_scheduler:
         screen.complain(f"the hunt ended early: the Dask scheduler {dask} is gone")
-    leave(worst_exit([outcome.exit_code, 4 if scheduler_lost else 0]))
+    leave(worst_exit([outcome.exit_code, 4 if outcome.lost_scheduler else 0]))
 
 
 class Screen:

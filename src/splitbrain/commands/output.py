@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from splitbrain.harness.driver import Progress
     from splitbrain.results.hunts import Shrunk
     from splitbrain.results.prune import Pruned
-    from splitbrain.runner.run import Finished
+    from splitbrain.runner.result import RunResult
 
 EXIT_USAGE, EXIT_CANNOT = 2, 4
 _EXCEPTION_MAX = 200
@@ -52,7 +52,7 @@ def explain(error: BaseException) -> tuple[str, int]:
 # --- text ---------------------------------------------------------------------------------------
 
 
-def print_finished(finished: Finished) -> None:
+def print_finished(finished: RunResult) -> None:
     """Print the result of a run and, unless it is valid, the command that repeats it."""
     click.echo(finished.sentence)
     if finished.cause:
@@ -133,7 +133,7 @@ def aligned(rows: Sequence[Sequence[str]]) -> str:
 # --- JSON ---------------------------------------------------------------------------------------
 
 
-def run_row(finished: Finished) -> dict[str, Any]:
+def run_row(finished: RunResult) -> dict[str, Any]:
     """The JSON object of one run."""
     row = result_row(
         finished.result,

@@ -65,37 +65,18 @@ def command(
     as_json: bool, store: Path, test_count: int, dry_run: bool, **settings: Any
 ) -> None:
     """Run WORKLOAD against a system while faults are injected, and judge what happened."""
-    from splitbrain.runner import catalog as catalogs
-    from splitbrain.runner.draws import with_draws
-    from splitbrain.runner.specify import faults_of, make_spec
+    from splitbrain.env.signals import Signals
+    from splitbrain.runner.request import Request
 
-    catalog = catalogs.load(settings["load"], catalogs.builtin())
-    if dry_run:
-        catalog = catalogs.for_dry_run(catalog)
-    base_spec = make_spec(settings, catalog)
-    draws_faults = "all" in faults_of(settings["nemesis"])
-
-    def make_test(seed: int) -> Any:
-        spec = msgspec.structs.replace(base_spec, seed=seed)
-        return catalogs.resolve(with_draws(spec, catalog) if draws_faults else spec, catalog)
-
-    test = make_test(base_spec.seed)
+    request = Request(settings, dry_run=dry_run)
+    test = request.test(request.spec.seed)
     if dry_run:
         _print_dry_run(test, as_json=as_json)
         return
     if not as_json:
         announce(test.spec, test.outside)
-    from splitbrain.runner.run import run_resolved
-
-    run_test = partial(
-        run_resolved,
-        catalog=catalog,
-        store=store,
-        own_process=True,
-        find_triggers=True,
-        stop_on_anomaly=settings["stop_on_anomaly"],
-    )
-    _run_all(test, make_test, test_count, run_test, as_json=as_json)
+    run_test = partial(request.run, store=store, signals=Signals(own_process=True))
+    _run_all(test, request.test, test_count, run_test, as_json=as_json)
 
 
 def _print_dry_run(test: Any, *, as_json: bool) -> None:

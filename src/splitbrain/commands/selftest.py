@@ -62,31 +62,20 @@ def command(
     Exit code: 0 all were found; 1 one was missed; 3 the campaign was ended early.
     """
     from splitbrain.campaigns.drill.matrix import Catalogs
-    from splitbrain.campaigns.drill.runner import Stop
-    from splitbrain.campaigns.hunt.execution import Hunt
-    from splitbrain.campaigns.hunt.selftest import bugs_named, hunt_each, selftest_exit
-    from splitbrain.campaigns.hunt.tasks import LocalWorkers, why_slow
-    from splitbrain.campaigns.hunt.worlds import Target
+    from splitbrain.campaigns.hunt.selftest import bugs_named, hunt_each, hunter, selftest_exit
+    from splitbrain.campaigns.hunt.tasks import why_slow
     from splitbrain.results.hunts import SelftestOutput
-    from splitbrain.runner.pool import jobs_here
 
     catalogs = Catalogs()
     bug_names = bugs_named(bugs, catalogs.of(()))
     for reason in why_slow():
         click.echo(f"note: {reason}", err=True)
     screen = Trials(as_json=as_json)
-    with Stop() as stop, LocalWorkers(jobs or jobs_here()) as processes:
+    with hunter(catalogs, screen, jobs) as hunt:
 
         def hunt_for(bug: str, request: Request) -> HuntResult:
             screen.live.restart()
-            return Hunt(
-                request,
-                world=Target((), {"bugs": (bug,)}, catalogs.of(())).world,
-                workers=processes,
-                reporter=screen,
-                catalogs=catalogs,
-                stopped=lambda: stop.is_requested,
-            ).run()
+            return hunt(bug, request)
 
         trials = hunt_each(
             bug_names,

@@ -4,6 +4,8 @@
     second   faults are healed, and the run is given up; so it is after a first one outside the test
     further  ignored, so that healing can finish
 
+Between the tests of a drill or a hunt, a signal only requests that no further test starts.
+
 While an event loop is created or closed, signals are deferred: an exception would leave it half made.
 
 One plain handler stays installed throughout, on a real and on a virtual event loop, so that no signal
@@ -36,17 +38,22 @@ def take_signals(handler: Callable[[int, FrameType | None], None]) -> dict[signa
 
 
 class Signals:
-    """A context in which signals have the meaning above.
+    """The handler of SIGINT and SIGTERM.  As a context manager, it covers one test.
 
     Args:
-        own_process: the process ends once the user has given up, so later signals are always ignored,
+        own_process: the process exits once the user has given up, so later signals are always ignored,
             and the previous handlers are not restored.
+
+    Attributes:
+        count: the number of signals that have arrived.
     """
 
     def __init__(self, *, own_process: bool = False) -> None:
+        self.count = 0
         self._own_process = own_process
         self._old_handlers: dict[signal.Signals, Any] = {}
-        self._count = 0
+        self._is_campaign = False
+        self._is_testing = False
         self._has_given_up = False
         self._has_cancelled = False
         self._holds_signals = False
@@ -56,12 +63,34 @@ class Signals:
         self._task: asyncio.Future[Any] | None = None
 
     def __enter__(self) -> Signals:
+        if not self._is_campaign:
+            self.count = 0
+            self._has_given_up = self._has_cancelled = self._has_waiting_signal = False
         self._old_handlers = take_signals(self._on_signal)
+        self._is_testing = True
         return self
 
     def __exit__(self, *_exception: object) -> None:
-        for kind, old_handler in self._old_handlers.items():
-            stays_ignored = self._own_process and self._has_given_up
+        self._is_testing = False
+        self._restore(self._old_handlers)
+
+    @contextlib.contextmanager
+    def campaign(self) -> Iterator[Signals]:
+        """A context for many tests, each of which enters this object again.
+
+        Between tests, signals are only counted.  If a test starts nevertheless, it is ended at once.
+        """
+        self._is_campaign = True
+        old_handlers = take_signals(self._on_signal)
+        try:
+            yield self
+        finally:
+            self._restore(old_handlers)
+            self._is_campaign = False
+
+    def _restore(self, old_handlers: dict[signal.Signals, Any]) -> None:
+        stays_ignored = self._own_process and self._has_given_up
+        for kind, old_handler in old_handlers.items():
             signal.signal(kind, signal.SIG_IGN if stays_ignored else old_handler)
 
     @contextlib.contextmanager
@@ -99,16 +128,17 @@ class Signals:
         self._has_given_up = True
 
     def _on_signal(self, _number: int, _frame: FrameType | None) -> None:
-        self._count += 1
+        self.count += 1
         if self._has_given_up:
             return
-        if self._loop is None and self._holds_signals:
+        is_between_tests = self._is_campaign and not self._is_testing
+        if self._loop is None and (self._holds_signals or is_between_tests):
             self._has_waiting_signal = True
             return
         if self._loop is None:
             self._has_given_up = True
             raise KeyboardInterrupt
-        self._has_given_up = self._count > 1
+        self._has_given_up = self.count > 1
         self._loop.call_soon_threadsafe(self._forward)
 
     def _forward(self) -> None:

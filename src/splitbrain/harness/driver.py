@@ -51,6 +51,8 @@ from splitbrain.harness.phases import (
 from splitbrain.harness.setup import Interrupted, Setup
 from splitbrain.harness.validate import MistakeDetector
 from splitbrain.harness.workers import NemesisWorker, Worker, one_line
+from splitbrain.history.history import History
+from splitbrain.history.jsonl import decode_history, encode_op
 from splitbrain.history.op import NEMESIS, Op
 
 _WATCH_INTERVAL_S = 0.2
@@ -71,6 +73,7 @@ class Progress(msgspec.Struct, frozen=True, kw_only=True):
         ok, fail, info: how many of them completed with that type.
         faults: kinds of the faults in force.
         crashes: how many nodes ended by themselves.
+        interrupted: whether the main phase was ended early.
     """
 
     time_s: float
@@ -81,23 +84,10 @@ class Progress(msgspec.Struct, frozen=True, kw_only=True):
     info: int
     faults: tuple[str, ...]
     crashes: int
+    interrupted: bool = False
 
 
-class RunOutcome(msgspec.Struct, frozen=True, kw_only=True):
-    """How a test ended.
-
-    Attributes:
-        status: ``finished`` or ``interrupted``.
-        seconds: on the substrate's clock, from the opening of the testbed.
-        ops: client operations invoked.
-    """
-
-    status: str
-    seconds: float
-    ops: int
-
-
-async def run_test(
+async def drive(
     test: Test,
     run: RunInfo,
     recorder: Recorder,
@@ -105,11 +95,11 @@ async def run_test(
     stop: asyncio.Event | None = None,
     progress: Callable[[Progress], None] | None = None,
     read_marks: Callable[[], Mapping[str, str]] | None = None,
-) -> RunOutcome:
-    """Run a test; call it only inside ``test.substrate.run``.
+) -> Progress:
+    """Run a test and return its final state.  Call it only inside ``test.substrate.run``.
 
     Setting ``stop`` ends the main phase early: faults are healed, everything is closed, and the
-    outcome is ``interrupted``.  Cancelling the task does the same without any further phase.
+    final state is ``interrupted``.  Cancelling the task does the same without any further phase.
     ``progress`` is called about five times a second.  So is ``read_marks``, which returns the kinds of
     those faults that the user causes and has marked as active, each by the name of its mark.
 
@@ -140,12 +130,19 @@ async def run_test(
         failure = failure or exc
     if failure is not None:
         raise _error_to_raise(failure) from failure
-    interrupted = driver is None or driver.interrupted
-    return RunOutcome(
-        status="interrupted" if interrupted else "finished",
-        seconds=setup.seconds(),
-        ops=0 if driver is None else driver.op_counts["invoke"],
-    )
+    if driver is None:
+        return Progress(
+            time_s=setup.seconds(),
+            phase="start",
+            ops=0,
+            ok=0,
+            fail=0,
+            info=0,
+            faults=(),
+            crashes=0,
+            interrupted=True,
+        )
+    return driver.progress()
 
 
 def _error_to_raise(failure: BaseException) -> BaseException:
@@ -162,11 +159,7 @@ def _error_to_raise(failure: BaseException) -> BaseException:
 
 
 class _Driver:
-    """Carries out the phases of one test, once its system serves.
-
-    Attributes:
-        op_counts: how many client events of each type were recorded.
-    """
+    """Carries out the phases of one test, once its system serves."""
 
     def __init__(
         self,
@@ -176,7 +169,7 @@ class _Driver:
         read_marks: Callable[[], Mapping[str, str]] | None,
     ) -> None:
         self.setup = setup
-        self.op_counts = dict.fromkeys(("invoke", "ok", "fail", "info"), 0)
+        self._op_counts = dict.fromkeys(("invoke", "ok", "fail", "info"), 0)
         self.interrupted = False
         self._recorder = recorder
         self._spec = setup.test.spec
@@ -569,23 +562,24 @@ class _Driver:
                     self._record_marks(self._read_marks())
                 self._recorder.flush()
                 if self._progress is not None:
-                    self._progress(self._current_progress())
+                    self._progress(self.progress())
         except Exception as exc:  # noqa: BLE001 - ends the test
             self._fail(exc)
 
-    def _current_progress(self) -> Progress:
+    def progress(self) -> Progress:
         return Progress(
             time_s=self._now() / 1e9,
             phase=self._phase,
-            ops=self.op_counts["invoke"],
-            ok=self.op_counts["ok"],
-            fail=self.op_counts["fail"],
-            info=self.op_counts["info"],
+            ops=self._op_counts["invoke"],
+            ok=self._op_counts["ok"],
+            fail=self._op_counts["fail"],
+            info=self._op_counts["info"],
             faults=(
                 *self._open_faults.names,
                 *(fault["fault"] for fault in self._active_marks.values()),
             ),
             crashes=len(self._crashes),
+            interrupted=self.interrupted,
         )
 
     def _record_crashes(self, crashes: Iterable[NodeCrash]) -> None:
@@ -644,7 +638,7 @@ class _Driver:
                 f"its value was {op.value!r}"
             ) from exc
         if op.process >= 0:
-            self.op_counts[op.type] += 1
+            self._op_counts[op.type] += 1
         if self._ledger is not None:
             try:
                 self._ledger.observe(op)
@@ -694,31 +688,36 @@ def _scheduled_fault(invocation: Op, completion: Op) -> ScheduledFault:
 
 
 class MemoryRecorder:
-    """A recorder that keeps everything in memory, for tests and experiments.
+    """A ``Recorder`` that keeps in memory what a run directory would contain.
+
+    Operations are kept as JSON, so that checkers see the same values as in a stored run.
 
     >>> recorder = MemoryRecorder()
-    >>> recorder.op(Op(index=0, time_ns=5, process=0, type="invoke", f="read"))
-    >>> [op.f for op in recorder.ops]
-    ['read']
+    >>> recorder.op(Op(index=0, time_ns=5, process=0, type="invoke", f="cas", value=(1, 2)))
+    >>> recorder.history()[0].value
+    [1, 2]
     """
 
     def __init__(self) -> None:
-        self.ops: list[Op] = []
         self.faults: list[ScheduledFault] = []
         self.events: list[Mapping[str, Any]] = []
-        self.flushed = 0
+        self._lines: list[bytes] = []
 
     def op(self, op: Op) -> None:
-        """Keep one event of the history."""
-        self.ops.append(op)
+        self._lines.append(encode_op(op))
 
     def fault(self, fault: ScheduledFault) -> None:
         self.faults.append(fault)
 
     def event(self, event: Mapping[str, Any]) -> None:
-        """Keep one event that a node reported of itself."""
         self.events.append(event)
 
     def flush(self) -> None:
-        """Remember how many events would be on disk now."""
-        self.flushed = len(self.ops)
+        """Do nothing: there is no file."""
+
+    def jsonl(self) -> bytes:
+        """The content that history.jsonl would have."""
+        return b"\n".join([*self._lines, b""])
+
+    def history(self) -> History:
+        return decode_history(self.jsonl(), "history")[0]

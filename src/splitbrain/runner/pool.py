@@ -1,12 +1,14 @@
-"""Python processes that work for this process, and end with it.
+"""The worker pool: Python processes that call functions for this process, and exit with it.
 
-    parent                                             child
-    WorkerProcess("splitbrain.some.module") -------->  some.module.serve(fd)
-    .connection.send_bytes(request) ---------------->  requests_of(connection, Request).get()
-    .connection.recv_bytes() <-----------------------  connection.send_bytes(answer)
+    with WorkerPool[str](jobs_here()) as pool:
+        pool.submit("first", check_path, path)    # a module-level function; arguments are pickled
+        for key, value in pool.results():         # the value is a WorkerExit if the process died
+            ...
 
-The child has the module path of this process, and does not run the main program again, as
-``multiprocessing`` would.  Signals from the terminal do not reach it.
+Hunts, drills, experiments, ``check`` and ``--stop-on-anomaly`` use it.  It differs from
+``concurrent.futures`` in what they need: a worker that dies loses only its own task, a busy worker can
+be stopped, and a worker does not run the main program again.  Signals from the terminal do not reach
+the workers.
 """
 
 from __future__ import annotations
@@ -14,9 +16,13 @@ from __future__ import annotations
 import contextlib
 import json
 import os
+import pickle
+import signal
 import subprocess
 import sys
 import threading
+from collections.abc import Callable
+from functools import cache
 from multiprocessing.connection import Connection, Pipe, wait
 from pathlib import Path
 from queue import SimpleQueue
@@ -24,10 +30,16 @@ from typing import Any, Generic, Self, TypeVar
 
 import msgspec
 
-Task = TypeVar("Task")
+from splitbrain.env.signals import Signals
+from splitbrain.substrates.tools.child import describe_exit
+
+Key = TypeVar("Key")
 
 _BYTES_MAX = 1 << 30
-"""A process that uses more memory than this is replaced."""
+"""A worker that uses more memory than this is replaced after its task."""
+_EXIT_TIMEOUT_S = 5.0
+_SIGNALS = (signal.SIGTERM, signal.SIGINT)
+"""The first and the second forwarded signal.  They differ because equal signals may be merged."""
 
 _BOOT = """\
 import importlib, json, sys
@@ -36,28 +48,34 @@ importlib.import_module(module).serve(connection)
 """
 
 
-class WorkerProcess:
-    """A child process, and this process's end of their connection.
+class WorkerExit(msgspec.Struct, frozen=True):
+    """Replaces the value of a task whose process died; ``reason`` is such as ``signal SIGKILL``."""
 
-    Args:
-        module: its function ``serve`` is called with the file descriptor of the child's end.
-    """
+    reason: str
 
-    def __init__(self, module: str) -> None:
+
+class _Status(msgspec.Struct, frozen=True):
+    value: Any
+
+
+class _Worker:
+    """A child process, and this process's end of their connection."""
+
+    def __init__(self) -> None:
+        self.status: Any = None
+        self.signals_sent = 0
         self.connection, child_end = Pipe()
         with child_end:
-            arguments = json.dumps(
-                [list(map(str, sys.path)), sys.argv, module, child_end.fileno()]
-            )
+            arguments = [list(map(str, sys.path)), sys.argv, __name__, child_end.fileno()]
             self.process = subprocess.Popen(
-                [sys.executable, "-P", "-c", _BOOT, arguments],
+                [sys.executable, "-P", "-c", _BOOT, json.dumps(arguments)],
                 stdin=subprocess.DEVNULL,
                 pass_fds=[child_end.fileno()],
                 process_group=0,
             )
 
-    def end(self, timeout_s: float = 5.0) -> int:
-        """End the process, even if it is busy; returns its exit code."""
+    def stop(self, timeout_s: float = _EXIT_TIMEOUT_S) -> int:
+        """Stop the process, even if it is busy; returns its exit code."""
         self.connection.close()
         try:
             return self.process.wait(timeout_s)
@@ -66,90 +84,98 @@ class WorkerProcess:
             return self.process.wait()
 
 
-def requests_of(connection: Connection, kind: Any) -> SimpleQueue[Any]:
-    """The queue of incoming requests; a thread ends this process as soon as the parent is gone.
+class WorkerPool(Generic[Key]):
+    """Up to ``jobs`` processes, started on demand.  Each runs one task at a time.
 
-    Args:
-        connection: to the parent.
-        kind: the type of the requests.
-    """
-    requests: SimpleQueue[Any] = SimpleQueue()
-    decoder = msgspec.msgpack.Decoder(kind)
-
-    def receive() -> None:
-        try:
-            while True:
-                requests.put(decoder.decode(connection.recv_bytes()))
-        except (EOFError, OSError):
-            os._exit(0)  # even if the main thread is busy: nobody needs its result
-
-    threading.Thread(target=receive, daemon=True).start()
-    return requests
-
-
-class ProcessPool(Generic[Task]):
-    """Several worker processes, each with one task at a time; they are started when needed.
-
-    Args:
-        module: as for a ``WorkerProcess``; it sends one answer for each request.
-        jobs: the maximum number of processes.
+    A task is identified by a hashable key of the caller's choice.
     """
 
-    def __init__(self, module: str, jobs: int) -> None:
-        self._module = module
-        self._jobs = jobs
-        self._idle: list[WorkerProcess] = []
-        self._busy: dict[Connection, tuple[WorkerProcess, Task]] = {}
+    def __init__(self, jobs: int) -> None:
+        self.jobs = jobs
+        self._idle: list[_Worker] = []
+        self._busy: dict[Key, _Worker] = {}
 
     @property
     def free(self) -> int:
-        """How many further tasks would begin at once."""
-        return self._jobs - len(self._busy)
+        """How many more tasks can be submitted now."""
+        return self.jobs - len(self._busy)
 
-    def send(self, task: Task, request: bytes) -> None:
-        """Begin a task; only if ``free`` is positive."""
-        worker = self._idle.pop() if self._idle else WorkerProcess(self._module)
-        self._busy[worker.connection] = (worker, task)
-        with contextlib.suppress(OSError):  # it is dead, which ``receive`` notices
+    @property
+    def running(self) -> frozenset[Key]:
+        return frozenset(self._busy)
+
+    def submit(self, key: Key, function: Callable[..., Any], *arguments: Any) -> None:
+        """Start ``function(*arguments)``; requires a ``free`` worker.
+
+        Raises:
+            OSError: no process can be started.
+        """
+        request = pickle.dumps((function, arguments))
+        while self._idle and self._idle[-1].process.poll() is not None:
+            self._idle.pop().stop()
+        worker = self._busy[key] = self._idle.pop() if self._idle else _Worker()
+        worker.status = None
+        with contextlib.suppress(OSError):  # the process has died, which ``results`` reports
             worker.connection.send_bytes(request)
 
-    def receive(self, timeout_s: float | None = None) -> list[tuple[Task, bytes | int]]:
-        """The tasks that have ended, each with its answer, or the exit code of its process.
+    def results(self, timeout_s: float | None = None) -> list[tuple[Key, Any]]:
+        """The tasks that have ended, each with its function's value or a ``WorkerExit``.
 
-        Waits up to ``timeout_s`` for a first one; None: without limit.
+        Waits up to ``timeout_s`` (None: without limit) for a task to end or to report its status.
         """
-        ready = wait(list(self._busy), timeout_s)
-        return [
-            self._take_answer(connection)
-            for connection in ready
-            if isinstance(connection, Connection)
-        ]
+        ready = wait([worker.connection for worker in self._busy.values()], timeout_s)
+        ended = []
+        for key, worker in list(self._busy.items()):
+            if worker.connection not in ready:
+                continue
+            try:
+                value = pickle.loads(worker.connection.recv_bytes())  # noqa: S301 - from our child
+            except (EOFError, OSError):
+                value = WorkerExit(describe_exit(worker.stop()))
+            if isinstance(value, _Status):
+                worker.status = value.value
+                continue
+            ended.append((key, value))
+            del self._busy[key]
+            if (
+                isinstance(value, WorkerExit)
+                or _resident_bytes(worker.process.pid) > _BYTES_MAX
+            ):
+                worker.stop()
+            else:
+                self._idle.append(worker)
+        return ended
 
-    def _take_answer(self, connection: Connection) -> tuple[Task, bytes | int]:
-        worker, task = self._busy.pop(connection)
-        try:
-            answer = connection.recv_bytes()
-        except (EOFError, OSError):
-            return task, worker.end()
-        if _resident_bytes(worker.process.pid) > _BYTES_MAX:
-            worker.end()
-        else:
-            self._idle.append(worker)
-        return task, answer
+    def status(self, key: Key) -> Any:
+        """The latest ``report_status`` of a running task that ``results`` has received, or None."""
+        return self._busy[key].status
 
-    def give_up(self) -> None:
-        """End the tasks that are not done."""
-        for worker, _ in self._busy.values():
-            worker.end()
-        self._busy.clear()
+    def forward_signals(self, count: int) -> None:
+        """Forward the user's signals, of which there were ``count``, to each running task once.
+
+        A task receives them once it has reported a status.  It must call ``worker_signals`` first.
+        """
+        for worker in self._busy.values():
+            while worker.status is not None and worker.signals_sent < min(count, len(_SIGNALS)):
+                worker.process.send_signal(_SIGNALS[worker.signals_sent])
+                worker.signals_sent += 1
+
+    def give_up(self, timeout_s: float = _EXIT_TIMEOUT_S) -> None:
+        """Stop the running tasks.  A process that has not exited after ``timeout_s`` is killed."""
+        while self._busy:
+            self._busy.popitem()[1].stop(timeout_s)
+
+    def close(self) -> None:
+        """Stop all processes.  A later task starts a new one."""
+        self.give_up()
+        while self._idle:
+            self._idle.pop().stop()
 
     def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_exception: object) -> None:
-        self.give_up()
-        while self._idle:
-            self._idle.pop().end()
+        self.close()
 
 
 def _resident_bytes(pid: int) -> int:
@@ -157,6 +183,48 @@ def _resident_bytes(pid: int) -> int:
         return int(file.read().split()[1]) * os.sysconf("SC_PAGE_SIZE")
     return 0
 
+
+# --- in a worker process ------------------------------------------------------------------------
+
+_parent: Connection
+_until_exit = contextlib.ExitStack()
+
+
+def serve(fd: int) -> None:
+    """The main function of a worker: run the tasks that arrive on the connection ``fd``."""
+    global _parent
+    _parent = Connection(fd)
+    requests: SimpleQueue[bytes] = SimpleQueue()
+
+    def receive() -> None:
+        try:
+            while True:
+                requests.put(_parent.recv_bytes())
+        except (EOFError, OSError):
+            os._exit(0)  # even during a task, because the parent no longer needs its value
+
+    threading.Thread(target=receive, daemon=True).start()
+    while True:
+        function, arguments = pickle.loads(requests.get())  # noqa: S301 - from our parent
+        value = function(*arguments)
+        if sys.stdout is not None:
+            with contextlib.suppress(OSError):
+                sys.stdout.flush()  # plugins may have printed something
+        _parent.send_bytes(pickle.dumps(value))
+
+
+def report_status(value: Any) -> None:
+    """Send the state of the current task to the pool; see ``WorkerPool.status``."""
+    _parent.send_bytes(pickle.dumps(_Status(value)))
+
+
+@cache
+def worker_signals() -> Signals:
+    """The handler of forwarded signals.  It stays installed, because one may arrive after its task."""
+    return _until_exit.enter_context(Signals(own_process=True).campaign())
+
+
+# --- the number of jobs -------------------------------------------------------------------------
 
 _RUN_BYTES = 400 << 20
 """The memory of a process: a run of some 10,000 operations takes 80 MB, long histories take more."""

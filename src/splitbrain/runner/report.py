@@ -1,4 +1,4 @@
-"""``splitbrain report``: makes one offline HTML file from a run directory or a checked history."""
+"""Writes the offline HTML report of a run or of a checked history, and explains its first anomaly."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from splitbrain.runner.specify import rerun_command
 
 
 def cause_of(run: StoredRun, result: Result, parts: Parts) -> str:
-    """The explanation of the first anomaly; empty if there is none."""
+    """The system's own explanation of the first anomaly, with the leaders at that time; often empty."""
     anomalies = findings(result)
     if not anomalies:
         return ""

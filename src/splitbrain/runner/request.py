@@ -1,201 +1,215 @@
-"""Runs and judges a test that is described in Python; the pytest plug-in calls this.
+"""Runs a test that is described by the settings of ``splitbrain run``.
 
-    result = run_trial({"workload": "register", "nemesis": "kill"}, store=Path("store"), seed=7)
-    result.valid, result.sentence, result.history
-
-The arguments are the settings of ``splitbrain run``.  A workload, a system and faults may also be
-objects, or functions that make them, instead of names:
-
-    run_trial({"workload": my_workload, "system": MyStore}, ...)
+The command, ``splitbrain.run`` and the pytest plugin each make a ``Request`` from their settings.  In
+Python, a workload, a system and faults may be objects, or functions that create them, instead of names.
 """
 
 from __future__ import annotations
 
 import asyncio
+import os
 import re
+from collections import ChainMap
 from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any, Final
 
 import msgspec
 
-from splitbrain.checkers.verdict import Anomaly, Result, Verdict
-from splitbrain.contracts.settings import SETTINGS, NonEmptyStr, StrTuple
-from splitbrain.contracts.spec import TestSpec
+from splitbrain.contracts.settings import DEFAULTS, SETTINGS, NonEmptyStr, StrTuple
+from splitbrain.contracts.test import Test
+from splitbrain.env.signals import Signals
 from splitbrain.errors import RequestError, UnknownName
-from splitbrain.history.history import History
-from splitbrain.results.runs import read_run
+from splitbrain.harness.driver import Progress
 from splitbrain.runner import catalog as catalogs
+from splitbrain.runner import run as runs
 from splitbrain.runner.catalog import Catalog
+from splitbrain.runner.draws import with_draws
 from splitbrain.runner.plugins import NAME
-from splitbrain.runner.run import Finished, run_spec
-from splitbrain.runner.specify import make_spec
+from splitbrain.runner.result import RunResult, WatchedResult
+from splitbrain.runner.specify import faults_of, make_spec
 
 ARGUMENTS: Final[Mapping[str, Any]] = {
     **{name: setting.default for name, setting in SETTINGS.items() if setting.scope != "run"},
     "on": "sim",
     "time_limit": 20.0,
 }
-"""Each argument of a trial, with its default: that of ``splitbrain run``, but on ``sim``, for 20 s."""
+"""The arguments of the pytest marker, with their defaults."""
+
+_NOT_ONLY_TEXT: Final = frozenset({"workload", "system", "nemesis", "faults", "operations"})
+"""Settings that accept objects or rows in Python."""
 
 
-class TrialResult:
-    """A finished run: its verdict, its evidence, and its files.
+def run(
+    workload: Any,
+    /,
+    *,
+    store: str | os.PathLike[str] | None = "store",
+    progress: Callable[[Progress], None] | None = None,
+    **settings: Any,
+) -> RunResult:
+    """Run a test as ``splitbrain run`` does, and return its result, whatever the verdict is.
 
-    Attributes:
-        finished: the result, as for ``splitbrain run``.
-        looked: whether the test has read the verdict or its evidence.
-        command: ``splitbrain run ...`` that repeats it; None if objects were given instead of names.
+    >>> result = run("register", on="sim", nemesis="kill", time_limit=10, seed=1, store=None)
+    >>> result.verdict
+    'valid'
+
+    It prints nothing, and can be called from any thread that has no running event loop.  In the main
+    thread, SIGINT or SIGTERM ends a stored run early: faults are healed, the history is checked, and
+    the result is ``interrupted``.
+
+    Args:
+        workload: the name of a workload, or a function that creates one from a ``TestSpec``.
+        store: the results directory.  None keeps the history of a simulation in memory, and writes
+            no files.
+        progress: called with the state of the test about five times a second.
+        **settings: the options of ``splitbrain run`` with the same defaults, such as ``system``,
+            ``on``, ``nemesis``, ``time_limit``, ``seed``, ``bugs``, ``options`` and ``load``.  A system
+            and faults may be objects, and ``faults`` and ``operations`` may be lists of rows.
+
+    Raises:
+        RequestError: a setting is unknown or malformed; nothing was started.
+        CannotError: the test cannot run on this machine.
+        HarnessError: the harness or a plugin failed, or a second signal ended the run.
     """
-
-    def __init__(self, finished: Finished, *, command: str | None) -> None:
-        self.finished = finished
-        self.looked = False
-        self.command = command
-        self._history: History | None = None
-
-    @property
-    def verdict(self) -> Verdict:
-        """valid, invalid or unknown."""
-        return self.result.verdict
-
-    @property
-    def valid(self) -> bool:
-        """Whether the system kept its guarantees, in a run that tested them."""
-        return self.verdict == "valid"
-
-    @property
-    def invalid(self) -> bool:
-        """Whether a guarantee was violated."""
-        return self.verdict == "invalid"
-
-    @property
-    def unknown(self) -> bool:
-        """Whether the run is undecided; ``reason`` says why."""
-        return self.verdict == "unknown"
-
-    @property
-    def reason(self) -> str | None:
-        """Why the verdict is unknown, in a fixed word such as ``vacuous``."""
-        return self.result.reason
-
-    @property
-    def result(self) -> Result:
-        """The whole result, including those of the single checkers."""
-        self.looked = True
-        return self.finished.result
-
-    @property
-    def anomalies(self) -> tuple[Anomaly, ...]:
-        """The anomalies that were found."""
-        return self.result.evidence
-
-    @property
-    def kinds(self) -> frozenset[str]:
-        """The kinds of the anomalies, such as ``stale-read``."""
-        return frozenset(anomaly.kind for anomaly in self.anomalies)
-
-    @property
-    def history(self) -> History:
-        """The history, read from disk on first use."""
-        if self._history is None:
-            self._history = read_run(self.directory).history
-        return self._history
-
-    @property
-    def sentence(self) -> str:
-        return self.finished.sentence
-
-    @property
-    def seed(self) -> int:
-        """The seed, which repeats the run."""
-        return self.finished.spec.seed
-
-    @property
-    def spec(self) -> TestSpec:
-        return self.finished.spec
-
-    @property
-    def directory(self) -> Path:
-        return self.finished.directory
-
-    @property
-    def report(self) -> Path:
-        return self.finished.report
-
-    def __repr__(self) -> str:
-        return f"<{self.sentence} (seed {self.seed}, {self.report})>"
+    request = Request.from_python({**settings, "workload": workload}, DEFAULTS)
+    directory = None if store is None else Path(store)
+    return request.run(request.test(request.spec.seed), store=directory, progress=progress)
 
 
 def run_trial(
     given: Mapping[str, Any], *, store: Path, seed: int, beside: Path | None = None
-) -> TrialResult:
-    """Run a test and judge it.
+) -> WatchedResult:
+    """Run a test for the pytest plugin.  Unlike ``run``, it draws no options for ``nemesis="all"``.
 
     Args:
-        given: some of ARGUMENTS, or objects in their place.
-        store: where run directories are made.
-        seed: of the run; a ``seed`` in ``given`` is ignored.
-        beside: a directory; files of ``load``, ``faults`` and ``operations`` are looked up there first.
+        given: some of ``ARGUMENTS``.
+        store: the results directory.
+        seed: replaces the seed in ``given``.
+        beside: the directory in which the files of ``load``, ``faults`` and ``operations`` are looked
+            up first.
+    """
+    request = Request.from_python({**given, "seed": seed}, ARGUMENTS, beside=beside)
+    result = request.run(catalogs.resolve(request.spec, request.catalog), store=store)
+    return WatchedResult(**msgspec.structs.asdict(result))
+
+
+class Request:
+    """A test as the user has described it; it can be run with several seeds.
+
+    Args:
+        settings: by name, as in ``SETTINGS``; missing ones have their defaults.
+        dry_run: the tests are only printed, so their substrate need not be available.
+        catalog: has the caller's objects under the names in ``settings``.  By default the catalog
+            has the built-in names and those of the plugin files.
+
+    Attributes:
+        spec: with the given seed, or a random one.
 
     Raises:
-        RequestError: the arguments make no test; nothing was started.
-        CannotError: it cannot be done here.
-        HarnessError: the harness or a plug-in broke; the history so far is kept and named.
+        RequestError: a value is invalid, or a name is unknown.
     """
-    _refuse_running_loop()
-    arguments = _check_arguments(given)
-    load = tuple(str(_resolve_path(path, beside)) for path in _as_tuple(arguments["load"]))
-    catalog = catalogs.load(load, catalogs.builtin())
-    catalog, has_objects = _with_objects(arguments, catalog)
-    for name in ("faults", "operations"):  # a file, or rows in Python
-        if isinstance(arguments[name], str | Path):
-            arguments[name] = str(_resolve_path(arguments[name], beside))
-    spec = make_spec(
-        {
-            **arguments,
-            "nemesis": ",".join(_as_tuple(arguments["nemesis"])) or "none",
-            "bugs": _as_tuple(arguments["bugs"]),
-            "load": load,
-            "seed": seed,
-        },
-        catalog,
-    )
-    # No repetitions with objects of the caller: they may have state from the first run.
-    finished = run_spec(spec, catalog, store, find_triggers=not has_objects)
-    return TrialResult(finished, command=None if has_objects else finished.again)
+
+    def __init__(
+        self,
+        settings: Mapping[str, Any],
+        *,
+        dry_run: bool = False,
+        catalog: Catalog | None = None,
+    ) -> None:
+        self._settings = {**DEFAULTS, **settings}
+        self._has_objects = False
+        catalog = catalog or catalogs.load(self._settings["load"], catalogs.builtin())
+        self.catalog = catalogs.for_dry_run(catalog) if dry_run else catalog
+        self.spec = make_spec(self._settings, self.catalog)
+
+    @classmethod
+    def from_python(
+        cls,
+        given: Mapping[str, Any],
+        defaults: Mapping[str, Any],
+        *,
+        beside: Path | None = None,
+    ) -> Request:
+        """Validate keyword arguments; ``defaults`` has all those that are accepted."""
+        _reject_running_loop()
+        settings = _validated(given, defaults)
+        settings["load"] = tuple(_resolve_path(path, beside) for path in settings["load"])
+        for name in ("faults", "operations"):
+            if isinstance(settings[name], str | Path):
+                settings[name] = _resolve_path(settings[name], beside)
+        catalog = catalogs.load(settings["load"], catalogs.builtin())
+        catalog, has_objects = _with_objects(settings, catalog)
+        request = cls(settings, catalog=catalog)
+        request._has_objects = has_objects
+        return request
+
+    def test(self, seed: int) -> Test:
+        """The test for a seed, including the options that ``--nemesis all`` draws from it."""
+        spec = msgspec.structs.replace(self.spec, seed=seed)
+        if "all" in faults_of(self._settings["nemesis"]):
+            spec = with_draws(spec, self.catalog)
+        return catalogs.resolve(spec, self.catalog)
+
+    def run(
+        self,
+        test: Test,
+        *,
+        store: Path | None,
+        progress: Callable[[Progress], None] | None = None,
+        signals: Signals | None = None,
+    ) -> RunResult:
+        """Run one of its tests; see ``runner.run.run``."""
+        result = runs.run(
+            test,
+            self.catalog,
+            store=store,
+            progress=progress,
+            signals=signals,
+            find_triggers=not self._has_objects,  # objects may keep state from the first run
+            stop_on_anomaly=self._settings["stop_on_anomaly"],
+        )
+        return msgspec.structs.replace(result, again="") if self._has_objects else result
 
 
-def _refuse_running_loop() -> None:
+# --- keyword arguments --------------------------------------------------------------------------
+
+
+def _reject_running_loop() -> None:
     try:
         asyncio.get_running_loop()
     except RuntimeError:
         return
     raise RequestError(
-        "a test runs its own event loop; call it from a plain function, not async"
+        "a test runs its own event loop; call it from a plain function, not async, or use "
+        "await asyncio.to_thread(...)"
     )
 
 
-def _check_arguments(given: Mapping[str, Any]) -> dict[str, Any]:
+def _validated(given: Mapping[str, Any], defaults: Mapping[str, Any]) -> dict[str, Any]:
+    """All settings, in the types in which the command line passes them."""
     for name in given:
-        if name not in ARGUMENTS:
-            raise UnknownName("argument", name, ARGUMENTS)
-    arguments = {**ARGUMENTS, **given}
-    if arguments["workload"] is None:
+        if name not in defaults:
+            raise UnknownName("argument", name, defaults)
+    settings = {**defaults, **given}
+    if settings["workload"] is None:
         raise RequestError('no workload is named; say workload="register", for instance')
-    if isinstance(arguments["options"], Mapping):
-        arguments["options"] = {
-            name: str(value) for name, value in arguments["options"].items()
-        }
-    for name, value in arguments.items():
+    if isinstance(settings["options"], Mapping):
+        settings["options"] = {name: str(value) for name, value in settings["options"].items()}
+    for name, value in settings.items():
         setting = SETTINGS[name]
-        if setting.type in (NonEmptyStr, StrTuple) or value is setting.default:
-            continue  # an object or a path is accepted instead of a name
-        try:
-            setting.convert(value)
-        except ValueError as error:
-            raise RequestError(f"{name}={value!r}: {error}") from error
-    return arguments
+        if name in _NOT_ONLY_TEXT or value is setting.default:
+            continue
+        if setting.type == StrTuple:
+            settings[name] = tuple(map(str, _as_tuple(value)))
+        elif setting.type == NonEmptyStr:
+            settings[name] = str(value)
+        else:
+            try:
+                settings[name] = setting.convert(value)
+            except ValueError as error:
+                raise RequestError(f"{name}={value!r}: {error}") from error
+    return settings
 
 
 def _as_tuple(value: Any) -> tuple[Any, ...]:
@@ -209,16 +223,16 @@ def _as_tuple(value: Any) -> tuple[Any, ...]:
     return () if value in (None, "") else (value,)
 
 
-def _resolve_path(path: Any, beside: Path | None) -> Path | str:
+def _resolve_path(path: str | Path, beside: Path | None) -> str:
     """The file in the directory ``beside`` if it exists, else the path as it was given."""
-    path_beside = None if beside is None else beside / str(path)
-    return path_beside if path_beside is not None and path_beside.is_file() else str(path)
+    return str(beside / path if beside is not None and (beside / path).is_file() else path)
 
 
 # --- objects instead of names -------------------------------------------------------------------
 
 
 def _with_objects(arguments: dict[str, Any], catalog: Catalog) -> tuple[Catalog, bool]:
+    """Replace objects in ``arguments`` by names; returns their catalog, and whether there were any."""
     tables: dict[str, dict[str, Any]] = {"workloads": {}, "systems": {}, "families": {}}
     for kind, table in (("workload", "workloads"), ("system", "systems")):
         if not isinstance(arguments[kind], str):
@@ -234,9 +248,11 @@ def _with_objects(arguments: dict[str, Any], catalog: Catalog) -> tuple[Catalog,
             tables["families"][name] = fault
             fault = name
         faults.append(fault)
-    arguments["nemesis"] = faults
-    changes = {table: {**getattr(catalog, table), **own} for table, own in tables.items()}
-    changes["nemeses"] = {**catalog.nemeses, **dict.fromkeys(tables["families"], frozenset())}
+    arguments["nemesis"] = ",".join(faults) or "none"
+    tables["nemeses"] = dict.fromkeys(tables["families"], frozenset())
+    changes: dict[str, Any] = {
+        table: ChainMap(own, getattr(catalog, table)) for table, own in tables.items() if own
+    }
     return msgspec.structs.replace(catalog, **changes), any(tables.values())
 
 

@@ -10,11 +10,8 @@ import asyncio
 import time
 from collections.abc import Callable
 from functools import partial
-from multiprocessing.connection import Connection
 from pathlib import Path
 from typing import Any, Final
-
-import msgspec
 
 from splitbrain.checkers.kinds import REPLICAS
 from splitbrain.checkers.linearizable.checker import LinearizableChecker
@@ -27,16 +24,9 @@ from splitbrain.errors import RequestError, SplitbrainError
 from splitbrain.history.jsonl import GrowingFile
 from splitbrain.history.op import NEMESIS, Op
 from splitbrain.runner import catalog as catalogs
-from splitbrain.runner.pool import WorkerProcess, requests_of
+from splitbrain.runner.pool import WorkerExit, WorkerPool
 
 _POLL_S: Final = 0.2
-
-
-class _CheckRequest(msgspec.Struct, frozen=True):
-    """Tells the other process which run to check."""
-
-    spec: TestSpec
-    directory: str
 
 
 class _GrowingHistory:
@@ -65,10 +55,8 @@ class AnomalyWatch:
     """
 
     def __init__(self, spec: TestSpec, directory: Path) -> None:
-        self._worker = WorkerProcess(__name__)
-        self._worker.connection.send_bytes(
-            msgspec.msgpack.encode(_CheckRequest(spec, str(directory)))
-        )
+        self._pool = WorkerPool[None](1)
+        self._pool.submit(None, _await_violation, spec, directory)
 
     def broken_key(self) -> str | None:
         """The key that is not linearizable, as text; None while none is known.
@@ -76,12 +64,18 @@ class AnomalyWatch:
         Raises:
             EOFError: the process has already returned its key, or it broke.
         """
-        connection = self._worker.connection
-        return connection.recv_bytes().decode() if connection.poll() else None
+        if not self._pool.running:
+            raise EOFError
+        for _, key in self._pool.results(0):
+            if isinstance(key, WorkerExit):
+                raise EOFError(key.reason)
+            return str(key)
+        return None
 
     def close(self) -> None:
-        """End the process."""
-        self._worker.end(0.0)
+        """Stop the process at once."""
+        self._pool.give_up(0.0)
+        self._pool.close()
 
 
 def watch_stored_run(spec: TestSpec, directory: Path) -> AnomalyWatch | None:
@@ -174,16 +168,10 @@ def register_of(workload: Workload) -> Model:
     )
 
 
-def serve(fd: int) -> None:
-    """Check a run in this process until a violation is found, or the parent has ended."""
-    connection = Connection(fd)
-    request: _CheckRequest = requests_of(connection, _CheckRequest).get()
-    catalog = catalogs.load(request.spec.load, catalogs.builtin())
-    model = register_of(catalogs.make_workload(request.spec, catalog))
-    history = _GrowingHistory(Path(request.directory), model)
-    while True:
-        key = history.broken_key()
-        if key is not None:
-            connection.send_bytes(key.encode())
-            return
+def _await_violation(spec: TestSpec, directory: Path) -> str:
+    """Check a growing history until a key is not linearizable; this runs in a worker process."""
+    catalog = catalogs.load(spec.load, catalogs.builtin())
+    history = _GrowingHistory(directory, register_of(catalogs.make_workload(spec, catalog)))
+    while (key := history.broken_key()) is None:
         time.sleep(_POLL_S)
+    return key

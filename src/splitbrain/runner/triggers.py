@@ -15,7 +15,7 @@ The repetitions have a limit in processor time; the verdict does not depend on t
 from __future__ import annotations
 
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Final
 
@@ -24,27 +24,30 @@ import msgspec
 from splitbrain.checkers.bands import phase_marks
 from splitbrain.checkers.budget import BudgetExhausted
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Result, worst
-from splitbrain.contracts.spec import ScheduledFault
+from splitbrain.contracts.spec import ScheduledFault, TestSpec
 from splitbrain.results.anomalies import failing_operation, findings, pick
 from splitbrain.results.bands import Application, bands_of
 from splitbrain.results.runs import StoredRun
 from splitbrain.results.stored_result import TriedFault
-from splitbrain.runner.catalog import Catalog
-from splitbrain.runner.memory_run import run_in_memory
 
 _AFTER_S: Final = 0.2
 """A repetition ends this long after the time of the anomaly."""
 
 
 def try_faults(
-    run: StoredRun, result: Result, catalog: Catalog, *, pace: float, seconds: float
+    run: StoredRun,
+    result: Result,
+    simulate: Callable[[TestSpec], Result],
+    *,
+    pace: float,
+    seconds: float,
 ) -> tuple[TriedFault, ...]:
     """Repeat an invalid run without its faults.
 
     Args:
         run: a stored run in simulation.
         result: its verdict.
-        catalog: of names.
+        simulate: runs a spec in memory.
         pace: processor seconds per simulated second.
         seconds: the limit in processor time; no repetition begins that would probably exceed it.
     """
@@ -66,7 +69,7 @@ def try_faults(
     distances = {band.ops: _distance_ns(band, times_ns) for band in bands}
     bands.sort(key=lambda band: (distances[band.ops], -band.start_ns))
     active_count = sum(distance == 0 for distance in distances.values())
-    repetitions = _Repetitions(run, catalog, until_ns, pace, time.process_time() + seconds)
+    repetitions = _Repetitions(run, simulate, until_ns, pace, time.process_time() + seconds)
     # No time is left, or a plug-in runs only once.  The verdict stands.
     with suppress(BudgetExhausted, Exception):
         repetitions.try_bands(bands, active_count, anomaly.kind)
@@ -92,14 +95,19 @@ class _Repetitions:
     """
 
     def __init__(
-        self, run: StoredRun, catalog: Catalog, until_ns: int, pace: float, end_s: float
+        self,
+        run: StoredRun,
+        simulate: Callable[[TestSpec], Result],
+        until_ns: int,
+        pace: float,
+        end_s: float,
     ) -> None:
         main_ns = phase_marks(run.history).get("main", 0)
         limit_s = min(run.spec.time_limit_s, (until_ns - main_ns) / 1e9 + _AFTER_S)
         # The recorded schedule replaces the random faults.
         self._spec = msgspec.structs.replace(run.spec, nemesis=(), time_limit_s=limit_s)
         self._faults = run.faults
-        self._catalog = catalog
+        self._simulate = simulate
         self._repetition_s = pace * (until_ns / 1e9 + _AFTER_S)
         self._end_s = end_s
         self.results: list[tuple[Application, bool]] = []
@@ -139,8 +147,7 @@ class _Repetitions:
     def _repeat(self, faults: Sequence[ScheduledFault]) -> Result:
         if time.process_time() + self._repetition_s > self._end_s:
             raise BudgetExhausted("time")
-        spec = msgspec.structs.replace(self._spec, schedule=tuple(faults))
-        return run_in_memory(spec, self._catalog).result
+        return self._simulate(msgspec.structs.replace(self._spec, schedule=tuple(faults)))
 
 
 def _is_clean(result: Result) -> bool:

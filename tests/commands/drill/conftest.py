@@ -11,7 +11,7 @@ import pytest
 from splitbrain.campaigns.drill.matrix import Drill, Scenario
 from splitbrain.checkers.verdict import Anomaly, Result, Verdict
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.runner.run import Finished
+from splitbrain.runner.result import RunResult
 
 
 def scenario(name: str = "s", *, seeds: tuple[int, ...] = (1,), **fields: Any) -> Scenario:
@@ -37,14 +37,14 @@ def finished_run(
     kinds: tuple[str, ...] = (),
     stats: dict[str, Any] | None = None,
     interrupted: bool = False,
-) -> Finished:
+) -> RunResult:
     anomalies = tuple(Anomaly(kind=kind, explanation="x") for kind in kinds)
     parts = {
         "linearizable": Result(verdict=verdict, summary="s", anomalies=anomalies),
         "availability": Result(verdict="valid", summary="s", stats=stats or {}),
     }
     result = Result(verdict=verdict, summary="s", checkers=parts)
-    return Finished(
+    return RunResult(
         spec=spec,
         directory=store / spec.workload / str(spec.seed),
         result=result,
@@ -63,7 +63,7 @@ def make_fixture() -> Any:
     class Make:
         scenario: Callable[..., Scenario] = staticmethod(scenario)
         drill: Callable[..., Drill] = staticmethod(drill_of)
-        finished: Callable[..., Finished] = staticmethod(finished_run)
+        finished: Callable[..., RunResult] = staticmethod(finished_run)
 
     return Make
 

@@ -24,13 +24,14 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import HarnessError, HostError, RequestError
 from splitbrain.results.drill.outputs import read_drill_record
 from splitbrain.results.drill.record import DrillRecord, RunRecord, ScenarioRecord
-from splitbrain.runner.run import Abandoned, Finished
+from splitbrain.runner.result import RunResult
+from splitbrain.runner.run import Abandoned
 
 
 class Stage:
     """Runs advance the clock by ``seconds``; nothing else does.  ``act`` returns their results."""
 
-    def __init__(self, directory: Path, act: Callable[[TestSpec, Path], Finished]) -> None:
+    def __init__(self, directory: Path, act: Callable[[TestSpec, Path], RunResult]) -> None:
         self.directory = directory
         self.act = act
         self.now_s = 100.0
@@ -42,7 +43,7 @@ class Stage:
         self.complaints: list[str] = []
         self.warnings: list[str] = []
 
-    def run(self, spec: TestSpec, store: Path) -> Finished:
+    def run(self, spec: TestSpec, store: Path) -> RunResult:
         self.started_runs.append((spec.workload, spec.seed))
         self.now_s += self.seconds
         return self.act(spec, store)
@@ -93,7 +94,7 @@ def test_outputs_come_after_each_scenario_and_the_record_after_each_run(
     drill = make.drill(make.scenario("a", seeds=(1, 2)), make.scenario("b", seeds=(3,)))
     records: list[tuple[list[str], int]] = []
 
-    def act(spec: TestSpec, store: Path) -> Finished:
+    def act(spec: TestSpec, store: Path) -> RunResult:
         record = stage.on_disk()
         records.append(
             (statuses(record), sum(len(scenario.runs) for scenario in record.scenarios))
@@ -137,7 +138,7 @@ def test_outputs_come_after_each_scenario_and_the_record_after_each_run(
 def test_a_run_that_breaks_does_not_stop_the_others(
     error: Exception, code: int, reason: str, stage: Stage, make: Any
 ) -> None:
-    def act(spec: TestSpec, store: Path) -> Finished:
+    def act(spec: TestSpec, store: Path) -> RunResult:
         if spec.seed == 1:
             run_directory = store / "register" / "broken"
             run_directory.mkdir(parents=True)
@@ -163,7 +164,7 @@ def test_the_deadline_begins_no_run_that_would_outlast_it(stage: Stage, make: An
     )
     stage.seconds = 40.0  # expected 30 at first; then, having seen one, 40
 
-    def act(spec: TestSpec, store: Path) -> Finished:
+    def act(spec: TestSpec, store: Path) -> RunResult:
         stage.seconds = 1.0 if len(stage.started_runs) == 2 else 40.0
         return make.finished(spec, store)
 
@@ -184,7 +185,7 @@ def test_the_deadline_begins_no_run_that_would_outlast_it(stage: Stage, make: An
 def test_a_run_that_broke_early_says_nothing_of_the_time_a_whole_one_takes(
     stage: Stage, make: Any
 ) -> None:
-    def act(spec: TestSpec, store: Path) -> Finished:
+    def act(spec: TestSpec, store: Path) -> RunResult:
         raise HostError("a port is taken")
 
     stage.act, stage.seconds = act, 0.1
@@ -197,7 +198,7 @@ def test_a_run_that_broke_early_says_nothing_of_the_time_a_whole_one_takes(
 
 @pytest.mark.parametrize("how", ["in a run", "between runs", "twice"])
 def test_an_interrupted_drill_skips_the_rest(how: str, stage: Stage, make: Any) -> None:
-    def act(spec: TestSpec, store: Path) -> Finished:
+    def act(spec: TestSpec, store: Path) -> RunResult:
         if spec.seed < 2:
             return make.finished(spec, store)
         if how == "twice":
@@ -249,7 +250,7 @@ def test_a_demanded_figure_that_is_not_there_is_not_passed(stage: Stage, make: A
 def test_failing_seeds_are_remembered_and_come_first(stage: Stage, make: Any) -> None:
     failing_seeds = {2, 5}
 
-    def act(spec: TestSpec, store: Path) -> Finished:
+    def act(spec: TestSpec, store: Path) -> RunResult:
         return make.finished(spec, store, "invalid" if spec.seed in failing_seeds else "valid")
 
     stage.act = act
@@ -271,7 +272,7 @@ def test_failing_seeds_are_remembered_and_come_first(stage: Stage, make: Any) ->
 
 
 def test_some_seeds_that_may_miss_a_bug_are_not_remembered(stage: Stage, make: Any) -> None:
-    def act(spec: TestSpec, store: Path) -> Finished:
+    def act(spec: TestSpec, store: Path) -> RunResult:
         return make.finished(spec, store, "invalid" if spec.seed == 1 else "valid")
 
     stage.act = act

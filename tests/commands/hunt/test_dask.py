@@ -25,10 +25,11 @@ from splitbrain.campaigns.drill.matrix import Catalogs
 from splitbrain.campaigns.hunt import dask_workers
 from splitbrain.campaigns.hunt.code_digest import own_code
 from splitbrain.campaigns.hunt.dask_workers import DaskWorkers, check_address
-from splitbrain.campaigns.hunt.tasks import LocalWorkers, Outcome, Run, Shrink, perform
+from splitbrain.campaigns.hunt.tasks import LocalWorkers, Reply, Run, Shrink, perform
 from splitbrain.cli import main
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import HostError, RequestError
+from splitbrain.results.hunts import Shrunk
 
 pytestmark = [pytest.mark.processes, pytest.mark.timeout(600)]  # six processes start
 
@@ -87,31 +88,31 @@ def wait_until(condition: Any, seconds: float = 120) -> None:
 
 
 def test_a_lost_worker_loses_only_its_present_run(cluster: Cluster, tmp_path: Path) -> None:
-    outcomes: dict[int, Outcome] = {}
+    replies: dict[int, Reply] = {}
     with (
         LocalWorkers(1) as local_workers,
         connect_when_ready(cluster, local_workers) as workers,
     ):
         wait_until(lambda: workers.free == 2)
         for number in (1, 2):
-            workers.submit(Run(number, replace(FAILING, seed=number)))
+            workers.start(Run(number, replace(FAILING, seed=number)))
         wait_until(lambda: all(workers._client.processing().values()))
         cluster.workers[0].kill()
         wait_until(lambda: len(workers._client.nthreads()) == 1)
         workers._counted_s = 0
         assert workers.free == 0, "two tasks for one thread"
-        workers.submit(Shrink(3, FAILING, ("lost-write",), 5.0))
-        workers.submit(Run(4, FAILING, str(tmp_path / "store")))
+        workers.start(Shrink(3, FAILING, ("lost-write",), 5.0))
+        workers.start(Run(4, FAILING, str(tmp_path / "store")))
         end_s = time.monotonic() + 250
-        while len(outcomes) < 4 and time.monotonic() < end_s:
-            outcomes |= {outcome.number: outcome for outcome in workers.outcomes(0.2)}
+        while len(replies) < 4 and time.monotonic() < end_s:
+            replies |= {reply.number: reply for reply in workers.replies(0.2)}
         assert workers.free == 1
         assert not workers.lost
     for number in (1, 2):
         expected = perform(Run(number, replace(FAILING, seed=number)), Catalogs())
-        assert replace(outcomes[number], processor_s=0) == replace(expected, processor_s=0)
-    assert outcomes[3].small is not None
-    report = Path(outcomes[4].directory, "report.html")
+        assert replace(replies[number], processor_s=0) == replace(expected, processor_s=0)
+    assert isinstance(replies[3].value, Shrunk)
+    report = replies[4].value.report
     assert report.is_relative_to(tmp_path / "store"), "made here"
     assert report.exists()
 
@@ -169,9 +170,9 @@ def test_a_worker_with_other_code_is_rejected_also_if_it_joins_later(
         wait_until(lambda: workers.free == 0)
         stack.enter_context(dask(worker_arguments(cluster.address), other))
         wait_until(lambda: workers.free == 1)
-        workers.submit(Run(1, FAILING))
+        workers.start(Run(1, FAILING))
         with pytest.raises(HostError, match=differs):
-            wait_until(lambda: workers.outcomes(0.2))
+            wait_until(lambda: workers.replies(0.2))
         changed.write_text(original)  # the worker has not been restarted
         result = CliRunner().invoke(
             main, ["hunt", "--dask", cluster.address, "--store", str(other)]

@@ -11,27 +11,32 @@ import msgspec
 import pytest
 
 from splitbrain.campaigns.drill.matrix import Catalogs
+from splitbrain.campaigns.hunt import tasks
 from splitbrain.campaigns.hunt.execution import Hunt, Request
-from splitbrain.campaigns.hunt.findings import Knowledge, Tally
+from splitbrain.campaigns.hunt.findings import HARNESS, STUCK, Knowledge, Tally, finding_of
 from splitbrain.campaigns.hunt.records import Records
 from splitbrain.campaigns.hunt.selftest import hunt_each, selftest_exit
 from splitbrain.campaigns.hunt.tasks import (
     LocalWorkers,
     OneByOne,
-    Outcome,
+    Reply,
     Report,
     Run,
     Shrink,
     perform,
 )
 from splitbrain.campaigns.hunt.worlds import Choice, Steering
+from splitbrain.campaigns.shrink.execution import SmallRun
+from splitbrain.checkers.verdict import Anomaly, Result
 from splitbrain.cluster.client.region_client import Background
 from splitbrain.commands.hunt import Screen
 from splitbrain.contracts.spec import TestSpec
+from splitbrain.env.signals import Signals
 from splitbrain.errors import RequestError
 from splitbrain.nemesis.faults.failpoint import FailPointFamily
 from splitbrain.results.hunts import Cause, Finding, Shrunk
-from splitbrain.runner.run import Abandoned
+from splitbrain.runner.result import RunResult
+from splitbrain.runner.run import Abandoned, BrokenRun
 from splitbrain.systems.minitikv.garbage import GarbageCollector
 from splitbrain.systems.minitikv.sessions import TxnSession
 
@@ -57,38 +62,54 @@ SMALL = Shrunk(
 )
 
 
+def run_with(cause: Cause | None, task: Run | Report) -> RunResult | BrokenRun:
+    """The result of a run that fails with that cause."""
+    if cause is not None and cause.checker == HARNESS:
+        return BrokenRun.of(AssertionError(), "")
+    result = Result(verdict="valid", summary="")
+    if cause is not None and cause.kind in STUCK:
+        result = Result(verdict="unknown", summary="", reason=cause.kind)
+    elif cause is not None:
+        anomalies = (Anomaly(kind=cause.kind, explanation=""),)
+        part = Result(verdict="invalid", summary="", anomalies=anomalies)
+        result = Result(verdict="invalid", summary="", checkers={cause.checker: part})
+    return RunResult(
+        spec=task.spec,
+        directory=Path(f"of {task.spec.seed}") if task.store else None,
+        result=result,
+        sentence="",
+        operations=1,
+        seconds=10,
+        again="",
+        places={"leader-changed": 3, "never": 0},
+        digest="d",
+    )
+
+
 class Scripted:
-    """Workers with given outcomes: ``causes`` by seed, and ``repeat_cause`` for repeated runs."""
+    """Workers whose runs fail as given: ``causes`` by seed, and ``repeat_cause`` for repeated runs."""
 
     def __init__(
         self, causes: dict[int, Cause | None], repeat_cause: Cause | None = STALE
     ) -> None:
         self.causes, self.repeat_cause = causes, repeat_cause
         self.free = 1
-        self.outcome: Outcome | None = None
-        self.tasks: list[Run | Shrink] = []
+        self.reply: Reply | None = None
+        self.tasks: list[Run | Shrink | Report] = []
 
-    def submit(self, task: Run | Shrink) -> None:
+    def start(self, task: Run | Shrink | Report) -> None:
         self.tasks.append(task)
-        store = task.store
-        cause = self.repeat_cause if store else self.causes.get(task.spec.seed)
-        self.outcome = Outcome(
-            number=task.number,
-            verdict="invalid" if cause else "valid",
-            cause=cause,
-            digest="d",
-            places={"leader-changed": 3, "never": 0},
-            simulated_s=10,
-            processor_s=2,
-            directory=f"of {task.spec.seed}" if store else "",
-            small=SMALL if isinstance(task, Shrink) else None,
-            test="test.py" if isinstance(task, Report) else "",
-        )
-        self.free = 0
+        cause = self.repeat_cause if task.store else self.causes.get(task.spec.seed)
+        value: Any = SMALL if isinstance(task, Shrink) else run_with(cause, task)
+        if isinstance(task, Report):
+            value = SmallRun(
+                shrunk=SMALL, finished=value, test=Path("test.py"), failed=1, tried=1
+            )
+        self.reply, self.free = Reply(task.number, value, processor_s=2), 0
 
-    def outcomes(self, _timeout_s: float) -> list[Outcome]:
-        outcome, self.outcome, self.free = self.outcome, None, 1
-        return [outcome] if outcome else []
+    def replies(self, _timeout_s: float) -> list[Reply]:
+        reply, self.reply, self.free = self.reply, None, 1
+        return [reply] if reply else []
 
     def give_up(self) -> None:
         pass
@@ -219,13 +240,14 @@ def test_on_real_nodes_a_finding_is_gone_if_it_passes_as_often_as_it_is_tried(
     assert sum(tries) == 6, "the first world of this hunt is the same"
 
 
-def test_a_run_on_real_nodes_that_the_user_ends_is_no_finding() -> None:
-    def given_up(_spec: TestSpec, _store: Path) -> Any:
+def test_a_run_on_real_nodes_that_the_user_ends_is_no_finding(monkeypatch: Any) -> None:
+    def given_up(*_arguments: Any, **_keywords: Any) -> Any:
         raise Abandoned("ended by a second signal")
 
-    worker = OneByOne(Catalogs(), given_up)
-    worker.submit(Run(1, TestSpec(workload="register"), "store"))
-    assert (worker.outcomes(0), worker.interrupted) == ([], True)
+    monkeypatch.setattr(tasks, "run", given_up)
+    worker = OneByOne(Catalogs(), Signals(), None)
+    worker.start(Run(1, TestSpec(workload="register"), "store"))
+    assert worker.replies(0) == []
 
 
 def test_a_campaign_goes_on_where_it_ended(tmp_path: Path) -> None:
@@ -270,9 +292,9 @@ def test_nothing_is_overwritten_that_cannot_be_read(tmp_path: Path, invoke: Any)
 
 def test_what_cannot_be_kept_is_said_once(tmp_path: Path) -> None:
     class Damaging(Scripted):
-        def submit(self, task: Any) -> None:
+        def start(self, task: Any) -> None:
             (tmp_path / "hunt.json").write_text("damaged")
-            super().submit(task)
+            super().start(task)
 
     hunt_result, watcher = hunt(tmp_path, Damaging({}), seconds=40)
     assert (hunt_result.exit_code, len(watcher.complaints)) == (4, 1)
@@ -348,10 +370,14 @@ def test_steering_visits_worlds_near_rare_places_and_fresh_ones() -> None:
     assert len({choice.seed for choice in choices}) == 400
 
 
-def test_a_run_that_breaks_is_an_outcome() -> None:
-    outcome = perform(Run(1, TestSpec(workload="no-such", substrate="sim")), Catalogs())
-    assert (outcome.verdict, outcome.cause.checker) == ("error", "harness")
-    assert "no-such" in outcome.sentence
+def failure_of(task: Run) -> Finding | None:
+    return finding_of(perform(task, Catalogs()).value, task.spec)
+
+
+def test_a_run_that_breaks_is_a_finding() -> None:
+    finding = failure_of(Run(1, TestSpec(workload="no-such", substrate="sim")))
+    assert (finding.cause.kind, finding.cause.checker) == ("UnknownName", "harness")
+    assert "no-such" in finding.sentence
 
 
 async def crash(*_):
@@ -404,14 +430,14 @@ def test_an_uncaught_exception_is_a_finding_though_the_history_has_no_anomaly(
         seed=1,
     )
     task = Run(1, spec, store and str(tmp_path / store))
-    assert perform(task, Catalogs()).cause is None
+    assert failure_of(task) is None
     monkeypatch.setattr(owner, method, break_it(getattr(owner, method)))
-    outcome = perform(task, Catalogs())
-    assert (outcome.verdict, outcome.cause.kind) == ("error", "AssertionError")
-    assert outcome.sentence.startswith(f"AssertionError: a rollback after commit 7 in {origin}")
-    assert outcome.digest, "its repetition can be compared"
+    finding = failure_of(task)
+    assert (finding.cause.checker, finding.cause.kind) == ("harness", "AssertionError")
+    assert finding.sentence.startswith(f"AssertionError: a rollback after commit 7 in {origin}")
+    assert finding.digest, "its repetition can be compared"
     if store:
-        assert outcome.sentence in Path(outcome.directory, "report.html").read_text()
+        assert finding.sentence in Path(finding.directory, "report.html").read_text()
 
 
 def test_a_real_finding_has_a_report_and_repeats_exactly(tmp_path: Path) -> None:

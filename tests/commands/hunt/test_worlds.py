@@ -14,8 +14,8 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import UnknownName
 from splitbrain.nemesis import described
 from splitbrain.runner import catalog as catalogs
-from splitbrain.runner.memory_run import run_in_memory
 from splitbrain.runner.specify import rerun_command
+from tests.runs import run_in_memory
 
 CATALOG = catalogs.builtin()
 

@@ -10,8 +10,8 @@ from splitbrain.cluster.client.raw import RawClient
 from splitbrain.cluster.client.txn import Transaction
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.runner import catalog
-from splitbrain.runner.memory_run import run_in_memory
 from splitbrain.systems.minitikv.system import Minitikv
+from tests.runs import run_in_memory
 
 
 def test_a_lost_update_is_put_down_to_reads_without_locks_alone() -> None:

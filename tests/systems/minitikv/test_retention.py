@@ -13,7 +13,7 @@ from splitbrain.contracts.spec import ScheduledFault, TestSpec
 from splitbrain.results.anomalies import uncaught_exceptions
 from splitbrain.results.runs import read_run
 from splitbrain.runner import catalog
-from splitbrain.runner.memory_run import run_in_memory
+from tests.runs import run_in_memory
 
 RUN = "run versioned --on sim --nodes 3 --time-limit 2 --rate 60 --seed 1 --option stay-s=2"
 

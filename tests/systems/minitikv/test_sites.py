@@ -35,7 +35,7 @@ def read_ms(spec: TestSpec, mode: str) -> float:
     durations_ns = [
         end.time_ns - invoke.time_ns
         for invoke, end in History(
-            record_run(catalogs.resolve(spec, CATALOG)).ops
+            record_run(catalogs.resolve(spec, CATALOG)).history()
         ).invocations()
         if invoke.f == "read" and end is not None and end.type == "ok"
     ]
@@ -107,7 +107,7 @@ def test_what_cannot_be_is_refused(changes: dict[str, Any], kind: type, message:
 def test_stores_far_from_each_other_elect_a_leader(seed: int) -> None:
     """These seeds once gave all stores the same election timeout, and nobody ever won."""
     spec = msgspec.structs.replace(SPEC, seed=seed, time_limit_s=2.0)
-    assert any(op.type == "ok" for op in record_run(catalogs.resolve(spec, CATALOG)).ops)
+    assert any(op.type == "ok" for op in record_run(catalogs.resolve(spec, CATALOG)).history())
 
 
 def test_stores_report_regions_as_often_as_the_placement_driver_expects() -> None:

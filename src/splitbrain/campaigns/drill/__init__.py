@@ -2,16 +2,14 @@
 
 The steps of a drill, one module each:
 
-    form         the file as it is written, each key with its line       (contracts.toml_lines)
-    matrix       its scenarios: the cross product, each a spec that resolves
-    plan         which runs, in which order: shard, seeds that failed before, expected times
-    runner       the runs, one after the other, and their record
-    gate         whether a run may begin: signals, the deadline
-    run_outcome  one run and its record, even if it breaks            (in_process)
-    worker_pool  simulated runs that start before their turn, in parallel  (worker, jobs)
-    verdicts     the results of a run, a scenario and the whole drill
-    seeds        seeds that failed, stored beside the file
-    archive      the evidence of unexpected results, in one file
+    form       the file as it is written, each key with its line
+    matrix     its scenarios: the cross product, each a spec that resolves
+    plan       which runs, in which order: the shard, seeds that failed before, expected times
+    runner     the runs in turn, as far as signals and the deadline allow, and their record
+    parallel   simulated runs that start before their turn, in a worker pool
+    verdicts   the status of a run and of a scenario, and the exit code
+    seeds      seeds that failed, stored beside the file
+    execution  the whole drill with its directory, outputs and archive
 
 form, matrix and plan start nothing, so a mistake in the file is reported before anything runs; plan and
 verdicts are pure functions of plain data.

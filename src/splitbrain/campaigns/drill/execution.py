@@ -21,84 +21,21 @@ from typing import Any, Protocol
 import msgspec
 
 from splitbrain.campaigns.drill.matrix import Catalogs, find_file, read_drill
-from splitbrain.campaigns.drill.parallel import WorkerPool
+from splitbrain.campaigns.drill.parallel import ParallelRuns
 from splitbrain.campaigns.drill.plan import Plan, make_plan
-from splitbrain.campaigns.drill.runner import (
-    DrillSettings,
-    Effects,
-    RunReport,
-    Stop,
-    rerun_command_here,
-    run_drill,
-    run_here,
-)
+from splitbrain.campaigns.drill.runner import DrillSettings, Effects, RunReport, run_drill
 from splitbrain.campaigns.drill.seeds import SeedFile
 from splitbrain.campaigns.drill.verdicts import exit_code, run_status
 from splitbrain.contracts.spec import TestSpec
+from splitbrain.env.signals import Signals
 from splitbrain.errors import HostError, RequestError, SplitbrainError
 from splitbrain.results.drill.outputs import write_outputs
 from splitbrain.results.drill.record import DrillRecord
 from splitbrain.results.prune import Pruned, Retention, prune
 from splitbrain.results.runs import ci_job, fresh_directory
 from splitbrain.runner.judge import worst_exit
-from splitbrain.runner.run import Finished
-
-_TAR, _ZIP = (".tar.gz", ".tgz"), (".zip",)
-
-
-def check_archive(path: Path) -> None:
-    """Refuse, before anything starts, a file that could not be written at the end.
-
-    Raises:
-        RequestError: the suffix is unknown, or the directory does not exist.
-    """
-    if not path.name.endswith(_TAR + _ZIP):
-        raise RequestError(f"--archive {path}: the name must end in .tar.gz, .tgz or .zip")
-    if not path.parent.is_dir():
-        raise RequestError(f"--archive {path}: {path.parent} is no directory; make it first")
-
-
-def write_archive(path: Path, directory: Path, runs: Iterable[Path]) -> int:
-    """Write the archive of a drill and some of its runs; returns the number of files in it.
-
-    Raises:
-        HostError: it cannot be written; an older archive is left as it was.
-    """
-    temporary_path = path.with_name(f".{path.name}.{os.getpid()}")
-    root = Path(f"{directory.parent.name}-{directory.name}")
-    try:
-        files = [
-            file
-            for folder in (directory, *runs)
-            for parent in (folder, folder / "logs")
-            if parent.is_dir()
-            for file in sorted(parent.iterdir())
-            # Links and files that are still being written are skipped.
-            if file.is_file() and not file.is_symlink() and not file.name.startswith(".")
-        ]
-        with _open_archive(temporary_path, tar=path.name.endswith(_TAR)) as add:
-            for file in files:
-                # Pruning by another drill may just have removed it.
-                with contextlib.suppress(FileNotFoundError):
-                    add(file, str(root / file.relative_to(directory)))
-        temporary_path.replace(path)
-    except OSError as error:
-        with contextlib.suppress(OSError):
-            temporary_path.unlink()
-        raise HostError(f"cannot write the archive {path}: {error.strerror}") from error
-    return len(files)
-
-
-@contextlib.contextmanager
-def _open_archive(path: Path, *, tar: bool) -> Iterator[Callable[[Path, str], None]]:
-    """A new archive; yields a function that adds a file to it under a name."""
-    if tar:
-        with tarfile.open(path, "w:gz") as archive:
-            yield partial(archive.add, recursive=False)
-    else:
-        with zipfile.ZipFile(path, "w", zipfile.ZIP_DEFLATED, strict_timestamps=False) as file:
-            yield file.write
-
+from splitbrain.runner.result import RunResult
+from splitbrain.runner.run import run
 
 STEP_SUMMARY = "GITHUB_STEP_SUMMARY"
 """Names the file from which GitHub Actions shows a step's summary."""
@@ -206,75 +143,94 @@ def perform(
     Raises:
         HostError: no directory can be made for it; nothing was started.
     """
-    drills = request.store / "drills" / plan.drill.name
-    with fresh_directory(drills, drills, "a drill's directory") as directory:
-        (directory / "runs").mkdir()
-    setting = DrillSettings(
-        directory=directory,
-        command=request.command,
-        unknown_fails=request.unknown_fails,
-        deadline_s=request.deadline_s,
-        ci=ci_job(os.environ),
-    )
-    complaints: list[str] = []
     began_s = time.monotonic()
-
-    def complain(text: str) -> None:
-        complaints.append(text)
-        reporter.complain(text)
-
     summary = os.environ.get(STEP_SUMMARY)
-    with Stop() as stop:
-        effects = effects_of(
-            catalogs,
-            reporter,
-            stop,
-            jobs=request.jobs,
+    with Campaign(catalogs, reporter, jobs=request.jobs) as campaign:
+        record = campaign.run(
+            plan,
+            DrillSettings(
+                directory=new_directory(
+                    request.store / "drills" / plan.drill.name, "a drill's"
+                ),
+                command=request.command,
+                unknown_fails=request.unknown_fails,
+                deadline_s=request.deadline_s,
+                ci=ci_job(os.environ),
+            ),
             outputs=partial(write_outputs, summary=Path(summary) if summary else None),
-            complain=complain,
             seeds=SeedFile(request.seed_file, plan.drill.name),
         )
-        record = run_drill(plan, setting, effects)
-        archived = _archive(plan, request, record, complain)
+        archived = _archive(plan, request, record, campaign.complain)
     pruned = None
     if request.keep is not None:
         pruned = prune(request.store, request.keep, now_s=datetime.now(UTC).timestamp())
-    result_code = exit_code(record)
     return DrillResult(
         record=record,
         seconds=time.monotonic() - began_s,
-        exit_code=worst_exit([result_code, 4]) if complaints else result_code,
+        exit_code=campaign.exit_code(exit_code(record)),
         archived=archived,
         pruned=pruned,
     )
 
 
-def effects_of(
-    catalogs: Catalogs, reporter: Reporter, stop: Stop, *, jobs: int = 1, **further_fields: Any
-) -> Effects:
-    """The effects of a real drill in this process; ``further_fields`` are passed to ``Effects``."""
-    rerun_command = partial(rerun_command_here, catalogs)
+def new_directory(parent: Path, owner: str) -> Path:
+    """Create the directory of a drill or an experiment; ``owner`` names it in an error."""
+    with fresh_directory(parent, parent, f"{owner} directory") as directory:
+        (directory / "runs").mkdir()
+    return directory
 
-    def run(spec: TestSpec, store: Path) -> Finished:
-        return run_here(catalogs, stop, spec, store, show=reporter.progress())
 
-    if jobs > 1:
-        further_fields["early_runs"] = partial(
-            WorkerPool,
-            jobs=jobs,
-            stop=stop,
-            rerun_command=rerun_command,
-            progress=reporter.progress,
+class Campaign:
+    """Runs the plan of a drill or an experiment.  As a context manager, it handles signals."""
+
+    def __init__(self, catalogs: Catalogs, reporter: Reporter, *, jobs: int) -> None:
+        self._catalogs, self._reporter, self._jobs = catalogs, reporter, jobs
+        self._signals = Signals(own_process=True)
+        self._stack = contextlib.ExitStack()
+        self._has_complained = False
+
+    def __enter__(self) -> Campaign:
+        self._stack.enter_context(self._signals.campaign())
+        return self
+
+    def __exit__(self, *_exception: object) -> None:
+        self._stack.close()
+
+    def run(self, plan: Plan, setting: DrillSettings, **outputs: Any) -> DrillRecord:
+        """Run a plan; ``outputs`` are the fields of ``Effects`` that write files."""
+        reporter, signals = self._reporter, self._signals
+        parallel_runs = partial(
+            ParallelRuns, jobs=self._jobs, signals=signals, progress=reporter.progress
         )
-    return Effects(
-        run=run,
-        rerun_command=rerun_command,
-        clock=time.monotonic,
-        is_stopped=lambda: stop.is_requested,
-        report=reporter.report,
-        warn=reporter.complain,
-        **further_fields,
-    )
+        effects = Effects(
+            run=self._run_test,
+            rerun_command=self._catalogs.rerun_command,
+            clock=time.monotonic,
+            is_stopped=lambda: signals.count > 0,
+            report=reporter.report,
+            complain=self.complain,
+            warn=reporter.complain,
+            early_runs=parallel_runs if self._jobs > 1 else None,
+            **outputs,
+        )
+        return run_drill(plan, setting, effects)
+
+    def _run_test(self, spec: TestSpec, store: Path) -> RunResult:
+        catalog, progress = self._catalogs.of(spec.load), self._reporter.progress()
+        return run(spec, catalog, store=store, progress=progress, signals=self._signals)
+
+    def complain(self, text: str) -> None:
+        """Report an output that could not be written."""
+        self._has_complained = True
+        self._reporter.complain(text)
+
+    def exit_code(self, code_of_runs: int) -> int:
+        return worst_exit([code_of_runs, 4 if self._has_complained else 0])
+
+
+# --- the archive --------------------------------------------------------------------------------
+
+_TAR, _ZIP = (".tar.gz", ".tgz"), (".zip",)
 
 
 def _archive(
@@ -285,15 +241,70 @@ def _archive(
         return None
     pairs = zip(plan.drill.scenarios, record.scenarios, strict=True)
     runs = [
-        Path(run.directory)
+        Path(row.directory)
         for planned, scenario in pairs
-        for run in scenario.runs
-        if run.directory
-        and scenario.status != "passed"
-        and run_status(run, planned) != "passed"
+        for row in scenario.runs
+        if row.directory and "passed" not in (scenario.status, run_status(row, planned))
     ]
     try:
         return write_archive(request.archive, Path(record.directory), runs)
     except SplitbrainError as error:
         complain(str(error))
         return None
+
+
+def check_archive(path: Path) -> None:
+    """Refuse, before anything starts, a file that could not be written at the end.
+
+    Raises:
+        RequestError: the suffix is unknown, or the directory does not exist.
+    """
+    if not path.name.endswith(_TAR + _ZIP):
+        raise RequestError(f"--archive {path}: the name must end in .tar.gz, .tgz or .zip")
+    if not path.parent.is_dir():
+        raise RequestError(f"--archive {path}: {path.parent} is no directory; make it first")
+
+
+def write_archive(path: Path, directory: Path, runs: Iterable[Path]) -> int:
+    """Write the archive of a drill and some of its runs; returns the number of files in it.
+
+    It holds the drill's own pages and all files of these runs.  Paths are those of the results
+    directory, so the links of the index page still work.
+
+    Raises:
+        HostError: it cannot be written; an older archive is left as it was.
+    """
+    temporary_path = path.with_name(f".{path.name}.{os.getpid()}")
+    root = Path(f"{directory.parent.name}-{directory.name}")
+    try:
+        files = [
+            file
+            for folder in (directory, *runs)
+            for parent in (folder, folder / "logs")
+            if parent.is_dir()
+            for file in sorted(parent.iterdir())
+            # Links and files that are still being written are skipped.
+            if file.is_file() and not file.is_symlink() and not file.name.startswith(".")
+        ]
+        with _open_archive(temporary_path, tar=path.name.endswith(_TAR)) as add:
+            for file in files:
+                # Pruning by another drill may just have removed it.
+                with contextlib.suppress(FileNotFoundError):
+                    add(file, str(root / file.relative_to(directory)))
+        temporary_path.replace(path)
+    except OSError as error:
+        with contextlib.suppress(OSError):
+            temporary_path.unlink()
+        raise HostError(f"cannot write the archive {path}: {error.strerror}") from error
+    return len(files)
+
+
+@contextlib.contextmanager
+def _open_archive(path: Path, *, tar: bool) -> Iterator[Callable[[Path, str], None]]:
+    """A new archive; yields a function that adds a file to it under a name."""
+    if tar:
+        with tarfile.open(path, "w:gz") as archive:
+            yield partial(archive.add, recursive=False)
+    else:
+        with zipfile.ZipFile(path, "w", zipfile.ZIP_DEFLATED, strict_timestamps=False) as file:
+            yield file.write

@@ -41,7 +41,7 @@ from splitbrain.errors import (
 from splitbrain.results.drill.record import Expect
 from splitbrain.runner import catalog as catalogs
 from splitbrain.runner.catalog import Catalog
-from splitbrain.runner.specify import make_spec
+from splitbrain.runner.specify import make_spec, rerun_command
 
 
 class Scenario(msgspec.Struct, frozen=True, kw_only=True):
@@ -94,6 +94,10 @@ class Catalogs:
         if load not in self._loaded:
             self._loaded[load] = catalogs.load(load, catalogs.builtin())
         return self._loaded[load]
+
+    def rerun_command(self, spec: TestSpec, directory: Path) -> str:
+        """The command line that repeats a run in that directory."""
+        return rerun_command(spec, catalogs.make_system(spec, self.of(spec.load)), directory)
 
 
 def shipped(kind: str = "drills") -> Mapping[str, str]:

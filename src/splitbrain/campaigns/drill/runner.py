@@ -11,19 +11,17 @@ from __future__ import annotations
 
 import contextlib
 import os
-import signal
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
-from types import FrameType
-from typing import Any, Protocol
+from typing import Protocol
 
 import msgspec
 
-from splitbrain.campaigns.drill.matrix import Catalogs, Scenario
+from splitbrain.campaigns.drill.matrix import Scenario
 from splitbrain.campaigns.drill.plan import Pace, Plan, Turn
 from splitbrain.campaigns.drill.seeds import SeedFile, SeedOutcome
 from splitbrain.campaigns.drill.verdicts import (
@@ -38,139 +36,21 @@ from splitbrain.campaigns.drill.verdicts import (
 )
 from splitbrain.checkers.kinds import matches_expected
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.env.signals import take_signals
-from splitbrain.errors import CannotError, RequestError, SplitbrainError, tell_unforeseen
+from splitbrain.errors import SplitbrainError, tell_unforeseen
 from splitbrain.results.drill.outputs import record_json
 from splitbrain.results.drill.record import DrillRecord, RunRecord, ScenarioRecord, Status
 from splitbrain.results.runs import CiJob, at_work, write_bytes
-from splitbrain.runner.catalog import make_system
-from splitbrain.runner.run import Abandoned, Finished, run_spec
-from splitbrain.runner.specify import rerun_command
+from splitbrain.runner.result import RunResult
+from splitbrain.runner.run import BrokenRun
 
-Run = Callable[[TestSpec, Path], Finished]
+Run = Callable[[TestSpec, Path], RunResult]
 """Runs one test, with its run directory made in the given store."""
 RerunCommand = Callable[[TestSpec, Path], str]
 """Returns the command line that repeats a spec, whose run is in that directory."""
 
 
-class RunOutcome(msgspec.Struct, frozen=True, kw_only=True, tag=True):
-    """The outcome of a run.
-
-    Attributes:
-        whole: it was not cut short, so its duration is typical for other runs.
-        interrupted: the user ended it, and the drill.
-        informative: the result depends on the seed: neither the machine nor the user ended the run.
-    """
-
-    run: RunRecord
-    whole: bool = True
-    interrupted: bool = False
-    informative: bool = True
-
-
-def newest_run(store: Path) -> Path | None:
-    """The newest run in ``store``, or None."""
-    try:
-        return store / os.readlink(store / "latest")
-    except OSError:
-        return None
-
-
-def make_run(
-    scenario: Scenario,
-    store: Path,
-    *,
-    run: Run,
-    rerun_command: RerunCommand,
-    clock: Callable[[], float],
-    find_newest_run: Callable[[Path], Path | None] = newest_run,
-) -> RunOutcome:
-    """Make one run, with the seed in the scenario's spec."""
-    spec = scenario.spec
-    previous_run = find_newest_run(store)
-    began_s = clock()
-    try:
-        finished = run(spec, store)
-    except (Exception, SystemExit) as error:  # noqa: BLE001 - a broken run must not end the drill
-        current_run = find_newest_run(store)
-        outcome = outcome_of_error(
-            error,
-            spec,
-            "" if current_run is None or current_run == previous_run else str(current_run),
-            rerun_command,
-        )
-    else:
-        outcome = RunOutcome(
-            run=_make_record(finished, scenario), interrupted=finished.interrupted
-        )
-    record = msgspec.structs.replace(outcome.run, seconds=round(clock() - began_s, 3))
-    return msgspec.structs.replace(outcome, run=record)
-
-
-def outcome_of_error(
-    error: BaseException, spec: TestSpec, directory: str, rerun_command: RerunCommand
-) -> RunOutcome:
-    """The outcome of a run that ended with an error; ``directory`` is empty if it has none."""
-    is_expected_error = isinstance(error, SplitbrainError)
-    words = str(error) if is_expected_error else tell_unforeseen(error)
-    command = ""
-    with contextlib.suppress(Exception):  # the cause of the error may affect this, too
-        command = rerun_command(spec, Path(directory))
-    run = RunRecord(
-        seed=spec.seed,
-        verdict="error",
-        exit_code=getattr(error, "exit_code", 4) if is_expected_error else 4,
-        sentence=one_line(words),
-        reason=type(error).__name__,
-        directory=directory,
-        again=command,
-    )
-    return RunOutcome(
-        run=run,
-        whole=False,
-        interrupted=isinstance(error, Abandoned),
-        informative=not isinstance(error, Abandoned | CannotError | RequestError),
-    )
-
-
-def _make_record(finished: Finished, scenario: Scenario) -> RunRecord:
-    result = finished.result
-    figures = figures_of(result)
-    kinds = tuple(dict.fromkeys(anomaly.kind for anomaly in result.evidence))
-    missed, absent = shortfalls(scenario.accept, figures)
-    reason = result.reason
-    if finished.interrupted and result.verdict == "unknown":
-        reason = "unfinished"
-    elif result.verdict == scenario.expect == "valid" and absent and not missed:
-        reason = "no-figure"
-    return RunRecord(
-        seed=finished.spec.seed,
-        verdict=result.verdict,
-        exit_code=finished.exit_code,
-        sentence=one_line(finished.sentence),
-        reason=reason,
-        missed=(*missed, *absent, *_missed_kinds(result.verdict, kinds, scenario)),
-        kinds=kinds,
-        figures=figures,
-        operations=finished.operations,
-        directory=str(finished.directory),
-        again=finished.again,
-    )
-
-
-def _missed_kinds(verdict: str, kinds: Sequence[str], scenario: Scenario) -> list[str]:
-    if verdict != "invalid" or not scenario.kinds or matches_expected(scenario.kinds, kinds):
-        return []
-    return [f"found {', '.join(kinds)}; demanded one of {', '.join(scenario.kinds)}"]
-
-
-def one_line(text: str) -> str:
-    """The text on one line, without unpaired surrogates, which cannot be encoded."""
-    return " ".join(text.encode(errors="replace").decode().split())
-
-
 class Gate:
-    """Decides before each run, based on the duration of earlier ones."""
+    """Decides whether a run may start: not after a signal, and not if it would exceed the deadline."""
 
     def __init__(
         self,
@@ -197,11 +77,10 @@ class Gate:
                 return DEADLINE
         return ""
 
-    def learn(self, turn: Turn, outcome: RunOutcome) -> None:
-        """Record the outcome of a run."""
-        self._was_interrupted |= outcome.interrupted
-        if outcome.whole:  # the time of a broken run says nothing about others
-            self._pace.learn(turn.scenario, self._plan.spec(turn), outcome.run.seconds)
+    def learn(self, turn: Turn, result: RunResult | BrokenRun, seconds: float) -> None:
+        self._was_interrupted |= result.interrupted
+        if isinstance(result, RunResult):  # the duration of a broken run is not typical
+            self._pace.learn(turn.scenario, self._plan.spec(turn), seconds)
 
 
 class DrillSettings(msgspec.Struct, frozen=True, kw_only=True):
@@ -250,23 +129,13 @@ def save_record(record: DrillRecord, directory: Path) -> None:
 
 
 class EarlyRuns(Protocol):
-    """Makes runs before their turn; see ``worker_pool``, which makes them in parallel."""
+    """Makes runs before their turn; see ``parallel``, which makes them in parallel."""
 
     def has_started(self, turn_index: int) -> bool:
         """Whether the run of that turn has already started."""
 
-    def outcome(self, turn_index: int) -> RunOutcome:
-        """Its outcome, once it has ended."""
-
-
-class _NoEarlyRuns:
-    """Makes no run before its turn."""
-
-    def has_started(self, turn_index: int) -> bool:
-        return False
-
-    def outcome(self, turn_index: int) -> RunOutcome:
-        raise AssertionError("nothing has begun")
+    def result(self, turn_index: int) -> tuple[RunResult | BrokenRun, float]:
+        """Wait for the run of that turn; returns what ``attempt`` does."""
 
 
 class Effects(msgspec.Struct, frozen=True, kw_only=True):
@@ -296,19 +165,15 @@ class Effects(msgspec.Struct, frozen=True, kw_only=True):
     warn: Callable[[str], None]
     seeds: SeedFile | None = None
     save: Callable[[DrillRecord, Path], None] = save_record
-    early_runs: Callable[[Plan, Path, Gate], AbstractContextManager[EarlyRuns]] = lambda *_: (
-        nullcontext(_NoEarlyRuns())
-    )
+    early_runs: Callable[[Plan, Path, Gate], AbstractContextManager[EarlyRuns]] | None = None
 
 
 def run_drill(plan: Plan, setting: DrillSettings, effects: Effects) -> DrillRecord:
     """Run a planned drill to its end; ``verdicts.exit_code`` gives the exit code of its record."""
     progress = _DrillProgress(plan, setting, effects)
     progress.write_outputs()
-    with (
-        at_work(setting.directory),
-        effects.early_runs(plan, setting.runs, progress.gate) as early,
-    ):
+    early_runs = effects.early_runs or (lambda *_: nullcontext())
+    with at_work(setting.directory), early_runs(plan, setting.runs, progress.gate) as early:
         for _, turns in plan.groups():
             for turn in turns:
                 progress.carry_out(turn, early)
@@ -340,8 +205,8 @@ class _DrillProgress:
             if scenario_index not in plan.members:
                 self._skipped[scenario_index] = Counter([ANOTHER_SHARD])
 
-    def carry_out(self, turn: Turn, early: EarlyRuns) -> None:
-        has_started = early.has_started(self._turn_index)
+    def carry_out(self, turn: Turn, early: EarlyRuns | None) -> None:
+        has_started = early is not None and early.has_started(self._turn_index)
         reason = "" if has_started else self.gate.why_not(turn)
         if reason:
             self._skipped.setdefault(turn.scenario, Counter())[reason] += 1
@@ -349,23 +214,25 @@ class _DrillProgress:
             return
         self._current_scenario = turn.scenario
         self._save()
-        if has_started:
-            outcome = early.outcome(self._turn_index)
+        effects, scenario, store = self.effects, self.plan.scenario(turn), self.setting.runs
+        if early is not None and has_started:
+            result, seconds = early.result(self._turn_index)
         else:
-            effects = self.effects
-            outcome = make_run(
-                self.plan.scenario(turn),
-                self.setting.runs,
-                run=effects.run,
-                rerun_command=effects.rerun_command,
-                clock=effects.clock,
+            result, seconds = attempt(
+                scenario.spec, store, effects.run, effects.clock, partial(_latest_run, store)
             )
-        self.gate.learn(turn, outcome)
-        run = msgspec.structs.replace(outcome.run, repeated=turn.repeated)
+        self.gate.learn(turn, result, seconds)
+        run = msgspec.structs.replace(
+            record_of(result, scenario, effects.rerun_command),
+            seconds=round(seconds, 3),
+            repeated=turn.repeated,
+        )
         self._runs.setdefault(turn.scenario, []).append(run)
         self._end_turn(turn)
         self._save()
-        self._report(turn, run, informative=outcome.informative)
+        self._report(
+            turn, run, informative=isinstance(result, RunResult) or result.depends_on_seed
+        )
 
     def _end_turn(self, turn: Turn) -> None:
         self._remaining_turns[turn.scenario] -= 1
@@ -395,20 +262,20 @@ class _DrillProgress:
                 passed=status == "passed",
                 day=self._started[:10],
             )
-            self._attempt(partial(self.effects.seeds.record, outcome), self.effects.warn)
+            self._write(partial(self.effects.seeds.record, outcome), self.effects.warn)
 
     def _save(self) -> None:
         save = partial(self.effects.save, self.record(), self.setting.directory)
-        self._attempt(save, self.effects.complain)
+        self._write(save, self.effects.complain)
 
     def write_outputs(self) -> None:
         write = partial(self.effects.outputs, self.record(), self.setting.directory)
-        self._attempt(write, self.effects.complain)
+        self._write(write, self.effects.complain)
 
-    def _attempt(self, act: Callable[[], None], complain: Callable[[str], None]) -> None:
+    def _write(self, write: Callable[[], None], complain: Callable[[str], None]) -> None:
         """Report a file that cannot be written, and go on with the drill."""
         try:
-            act()
+            write()
         except (SplitbrainError, OSError) as error:
             complain(one_line(str(error)))
         except Exception as error:  # noqa: BLE001 - a broken page must not end the drill
@@ -461,68 +328,80 @@ class _DrillProgress:
         )
 
 
-class Stop:
-    """A context for the time between two runs: after SIGINT or SIGTERM no run starts.
-
-    During a run ``env.signals`` handles them.  A signal that comes just before its handler is
-    installed is passed on to it; otherwise the user would wait for a whole run.
-
-    Attributes:
-        count: how many signals have arrived.
-    """
-
-    def __init__(self) -> None:
-        self.count = 0
-        self._was_passed_on = False
-        self._old_handlers: dict[signal.Signals, Any] = {}
-
-    @property
-    def is_requested(self) -> bool:
-        """Whether the user has asked to stop."""
-        return self.count > 0
-
-    def __enter__(self) -> Stop:
-        self._old_handlers = take_signals(self._on_signal)
-        return self
-
-    def __exit__(self, *_exception: object) -> None:
-        for kind, old_handler in self._old_handlers.items():
-            # After a run was abandoned, signals stay ignored, because the process is about to end.
-            if signal.getsignal(kind) == self._on_signal:
-                signal.signal(kind, old_handler)
-
-    def pass_on(self) -> None:
-        """Called during a run: pass on, once, a signal that preceded the run's own handler."""
-        if self.is_requested and not self._was_passed_on:
-            self._was_passed_on = True
-            signal.raise_signal(signal.SIGTERM)
-
-    def _on_signal(self, _number: int, _frame: FrameType | None) -> None:
-        self.count += 1
+# --- one run ------------------------------------------------------------------------------------
 
 
-def run_here(
-    catalogs: Catalogs,
-    stop: Stop,
+def attempt(
     spec: TestSpec,
     store: Path,
-    *,
-    show: Callable[[Any], None] | None = None,
-    on_directory: Callable[[Path], None] | None = None,
-) -> Finished:
-    """Run one test; ``show`` is called with its progress, ``on_directory`` with its new directory."""
+    run: Run,
+    clock: Callable[[], float],
+    newest_run: Callable[[], Path | None],
+) -> tuple[RunResult | BrokenRun, float]:
+    """Make one run, and return its result or its error, and how long it took.
 
-    def progress(state: Any) -> None:
-        stop.pass_on()
-        if show is not None:
-            show(state)
+    ``newest_run`` finds the directory of a run that raises an error.
+    """
+    previous_run = newest_run()
+    began_s = clock()
+    try:
+        result: RunResult | BrokenRun = run(spec, store)
+    except (Exception, SystemExit) as error:  # noqa: BLE001 - a broken run must not end the drill
+        sentence = str(error) if isinstance(error, SplitbrainError) else tell_unforeseen(error)
+        directory = newest_run()
+        result = BrokenRun.of(error, sentence, None if directory == previous_run else directory)
+    return result, clock() - began_s
 
-    catalog = catalogs.of(spec.load)
-    return run_spec(
-        spec, catalog, store, progress=progress, own_process=True, on_directory=on_directory
+
+def _latest_run(store: Path) -> Path | None:
+    try:
+        return store / os.readlink(store / "latest")
+    except OSError:
+        return None
+
+
+def record_of(
+    result: RunResult | BrokenRun, scenario: Scenario, rerun_command: RerunCommand
+) -> RunRecord:
+    """The row of a run in drill.json and experiment.json; the scenario's spec has the run's seed."""
+    directory = "" if result.directory is None else str(result.directory)
+    if isinstance(result, BrokenRun):
+        command = ""
+        with contextlib.suppress(Exception):  # the cause of the error may also affect this
+            command = rerun_command(scenario.spec, Path(directory))
+        return RunRecord(
+            seed=scenario.spec.seed,
+            verdict="error",
+            exit_code=result.exit_code,
+            sentence=one_line(result.sentence),
+            reason=result.error,
+            directory=directory,
+            again=command,
+        )
+    figures, kinds, reason = figures_of(result.result), result.kinds_in_order, result.reason
+    missed, absent = shortfalls(scenario.accept, figures)
+    if result.interrupted and result.unknown:
+        reason = "unfinished"
+    elif result.verdict == scenario.expect == "valid" and absent and not missed:
+        reason = "no-figure"
+    missed += absent
+    if result.invalid and scenario.kinds and not matches_expected(scenario.kinds, kinds):
+        missed += (f"found {', '.join(kinds)}; demanded one of {', '.join(scenario.kinds)}",)
+    return RunRecord(
+        seed=result.seed,
+        verdict=result.verdict,
+        exit_code=result.exit_code,
+        sentence=one_line(result.sentence),
+        reason=reason,
+        missed=missed,
+        kinds=kinds,
+        figures=figures,
+        operations=result.operations,
+        directory=directory,
+        again=result.again,
     )
 
 
-def rerun_command_here(catalogs: Catalogs, spec: TestSpec, directory: Path) -> str:
-    """The command line that runs a test again."""
-    return rerun_command(spec, make_system(spec, catalogs.of(spec.load)), directory)
+def one_line(text: str) -> str:
+    """The text on one line, without unpaired surrogates, which cannot be encoded."""
+    return " ".join(text.encode(errors="replace").decode().split())

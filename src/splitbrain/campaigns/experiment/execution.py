@@ -13,10 +13,10 @@ from pathlib import Path
 
 import msgspec
 
-from splitbrain.campaigns.drill.execution import Reporter, effects_of
+from splitbrain.campaigns.drill.execution import Campaign, Reporter, new_directory
 from splitbrain.campaigns.drill.matrix import Catalogs
 from splitbrain.campaigns.drill.plan import Plan, Turn
-from splitbrain.campaigns.drill.runner import DrillSettings, Stop, run_drill
+from splitbrain.campaigns.drill.runner import DrillSettings
 from splitbrain.campaigns.drill.verdicts import exit_code
 from splitbrain.campaigns.experiment.form import Experiment
 from splitbrain.results.drill.outputs import record_json
@@ -32,9 +32,8 @@ from splitbrain.results.experiment.record import (
     spread,
 )
 from splitbrain.results.measurements import Measurements, figures_of, measure
-from splitbrain.results.runs import ci_job, fresh_directory, read_run, write_bytes
+from splitbrain.results.runs import ci_job, read_run, write_bytes
 from splitbrain.results.text import plural
-from splitbrain.runner.judge import worst_exit
 
 
 def plan_of(experiment: Experiment) -> Plan:
@@ -61,35 +60,21 @@ def perform(
     Raises:
         HostError: no directory can be made for it; nothing was started.
     """
-    drill = experiment.drill
-    directory_of_all = store / EXPERIMENTS / drill.name
-    with fresh_directory(
-        directory_of_all, directory_of_all, "an experiment's directory"
-    ) as directory:
-        (directory / "runs").mkdir()
-    command = shlex.join(["splitbrain", "experiment", str(experiment.given_path)])
-    complaints: list[str] = []
-
-    def complain(text: str) -> None:
-        complaints.append(text)
-        reporter.complain(text)
-
+    setting = DrillSettings(
+        directory=new_directory(store / EXPERIMENTS / experiment.drill.name, "an experiment's"),
+        command=shlex.join(["splitbrain", "experiment", str(experiment.given_path)]),
+        ci=ci_job(os.environ),
+    )
     outputs = Outputs(experiment)
-    with Stop() as stop:
-        effects = effects_of(
-            catalogs,
-            reporter,
-            stop,
-            jobs=jobs,
+    with Campaign(catalogs, reporter, jobs=jobs) as campaign:
+        drill_record = campaign.run(
+            plan_of(experiment),
+            setting,
             outputs=outputs.write,
-            complain=complain,
-            save=lambda _record, _directory: None,  # all is written after each run
+            save=lambda _record, _directory: None,  # everything is written after each run
         )
-        setting = DrillSettings(directory=directory, command=command, ci=ci_job(os.environ))
-        drill_record = run_drill(plan_of(experiment), setting, effects)
     record = outputs.record(drill_record)
-    codes = [record.exit, 4] if complaints else [record.exit]
-    return msgspec.structs.replace(record, exit=worst_exit(codes))
+    return msgspec.structs.replace(record, exit=campaign.exit_code(record.exit))
 
 
 class Outputs:

@@ -11,16 +11,15 @@ import contextlib
 import hashlib
 import sys
 from collections.abc import Mapping, Sequence
-from multiprocessing.connection import Connection
 from pathlib import Path
 from typing import Final
 
 import msgspec
 
 import splitbrain
-from splitbrain.errors import PluginError, is_user_file
+from splitbrain.errors import HostError, PluginError, is_user_file
 from splitbrain.runner.plugins import load_module
-from splitbrain.runner.pool import WorkerProcess, requests_of
+from splitbrain.runner.pool import WorkerExit, WorkerPool
 
 _PACKAGE: Final = Path(splitbrain.__file__).parent
 
@@ -99,25 +98,21 @@ def imported_files(load: Sequence[str]) -> dict[str, str]:
     """The files of the modules that these plugins import, by name; a new process loads them."""
     if not load:
         return {}
-    child = WorkerProcess(__name__)
-    try:
-        child.connection.send_bytes(msgspec.msgpack.encode(load))
-        return msgspec.msgpack.decode(child.connection.recv_bytes(), type=dict[str, str])
-    finally:
-        child.end()
+    with WorkerPool[None](1) as pool:
+        pool.submit(None, _load_plugins, load)
+        ((_, files),) = pool.results()
+    if isinstance(files, WorkerExit):
+        raise HostError(f"the process that loaded {', '.join(load)} has ended ({files.reason})")
+    return dict(files)
 
 
-def serve(fd: int) -> None:
-    """The child process of ``imported_files``."""
-    connection = Connection(fd)
-    load = requests_of(connection, list[str]).get()
+def _load_plugins(load: Sequence[str]) -> dict[str, str]:
     ignored = set(sys.modules)
     for path in load:
         with contextlib.suppress(PluginError):  # the comparison reports what is missing
             ignored.add(load_module(Path(path)).__name__)
-    files = {
+    return {
         name: file
         for name, module in list(sys.modules.items())
         if name not in ignored and isinstance(file := getattr(module, "__file__", None), str)
     }
-    connection.send_bytes(msgspec.msgpack.encode(files))

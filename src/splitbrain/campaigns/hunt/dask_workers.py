@@ -1,17 +1,17 @@
-"""Workers on the machines of a Dask cluster.
+"""Runs the tasks of a hunt on the machines of a Dask cluster.
 
-    this machine                         scheduler            workers
-    a task, as JSON -------------------> hands it out ------> remote.carry_out: a process for each
-    its outcome, as JSON <-----------------------------------
+Dask runs a task in a thread, but a simulation needs a main thread and a core.  So a Dask worker passes
+each task to a worker pool of its own, which it keeps until the hunt ends.  Dask gives the task of a
+lost worker to another one.  A worker with different code ends the hunt.
 
-Runs with a report are made on this machine, where the user can open it: a spec repeats the simulation.
-Dask gives the task of a lost worker to another one.  A worker with other code ends the hunt.
+Runs with a report are made on this machine, where the user can open it.
 """
 
 from __future__ import annotations
 
 import contextlib
 import ipaddress
+import pickle
 import secrets
 import time
 from collections import deque
@@ -22,7 +22,6 @@ from urllib.parse import urlsplit
 
 import msgspec
 
-from splitbrain.campaigns.hunt import dask_workers as remote
 from splitbrain.campaigns.hunt.code_digest import (
     Code,
     imported_files,
@@ -30,15 +29,13 @@ from splitbrain.campaigns.hunt.code_digest import (
     package_digest,
     read_code,
 )
-from splitbrain.campaigns.hunt.tasks import LocalWorkers, Outcome, Task, outcome_of_error
-from splitbrain.checkers.verdict import UNKNOWN
+from splitbrain.campaigns.hunt.tasks import LocalWorkers, Reply, Task, broken_run
 from splitbrain.errors import HostError, RequestError
 from splitbrain.systems.program import need_driver
 
 _CONNECT_S: Final = 10.0
 _COUNT_INTERVAL_S: Final = 1.0
 """Workers come and go, so they are counted again after this time."""
-_DECODER: Final = msgspec.json.Decoder(Outcome)
 
 
 def check_address(address: str) -> None:
@@ -110,9 +107,7 @@ class DaskWorkers:
     def _check_workers(self) -> None:
         """Raise HostError if a worker would not make the same runs as this machine."""
         _check_versions(self._client, self.address)
-        results = self._client.run(
-            remote.difference, self._hunt_id, self._code, on_error="return"
-        )
+        results = self._client.run(difference, self._hunt_id, self._code, on_error="return")
         for name, result in results.items():
             if isinstance(result, OSError):  # the worker has just left
                 continue
@@ -139,55 +134,55 @@ class DaskWorkers:
                     self._threads = sum(self._client.nthreads().values())
         return max(0, self._threads - len(self._remote_tasks))  # workers may have gone
 
-    def submit(self, task: Task) -> None:
+    def start(self, task: Task) -> None:
         if task.store:
             self._local_tasks.append(task)
             return
         future = self._client.submit(
-            remote.carry_out,
+            carry_out,
             self._hunt_id,
-            msgspec.json.encode(task),
+            pickle.dumps(task),
             self._code,
             key=f"splitbrain-{self._hunt_id}-{task.number}",
         )
         self._remote_tasks[task.number] = (future, task)
         future.add_done_callback(lambda _: self._ended_numbers.put(task.number))
 
-    def outcomes(self, timeout_s: float) -> list[Outcome]:
-        outcomes: list[Outcome] = []
+    def replies(self, timeout_s: float) -> list[Reply]:
+        replies: list[Reply] = []
         with contextlib.suppress(Empty):
             while True:
-                number = self._ended_numbers.get(timeout=0 if outcomes else timeout_s)
+                number = self._ended_numbers.get(timeout=0 if replies else timeout_s)
                 if number in self._remote_tasks:
-                    outcomes.append(self._outcome_of(*self._remote_tasks.pop(number)))
+                    replies.append(self._reply_of(*self._remote_tasks.pop(number)))
         while self._local_tasks and self._local_workers.free:
-            self._local_workers.submit(self._local_tasks.popleft())
-        return outcomes + self._local_workers.outcomes(0)
+            self._local_workers.start(self._local_tasks.popleft())
+        return replies + self._local_workers.replies(0)
 
-    def _outcome_of(self, future: Any, task: Task) -> Outcome:
-        """The outcome of a finished task; raises HostError if its worker has other code."""
+    def _reply_of(self, future: Any, task: Task) -> Reply:
+        """The reply to a finished task; raises HostError if its worker has other code."""
         from distributed import KilledWorker
 
         try:
             if future.status not in ("cancelled", "lost"):
-                return _DECODER.decode(future.result())
-        except remote.CodeDiffers as error:
+                reply: Reply = pickle.loads(future.result())  # noqa: S301 - as Dask does
+                return reply
+        except CodeDiffers as error:
             raise HostError(str(error)) from error
         except KilledWorker:
             pass  # as were all workers to which Dask gave the task afterwards
         except Exception as error:  # noqa: BLE001 - a hunt goes on whatever breaks
             with contextlib.suppress(OSError):  # the connection has just ended
                 self._check_workers()  # one that has joined may be unable to compare its code
-            return outcome_of_error(task, error)
-        reason = "its worker was lost"
-        return Outcome(number=task.number, verdict=UNKNOWN, reason=reason, sentence=reason)
+            return Reply(task.number, broken_run(error))
+        return Reply(task.number, None)
 
     def give_up(self) -> None:
         with contextlib.suppress(Exception):  # a scheduler that is gone has nothing to end
             self._client.cancel(
                 [future for future, _ in self._remote_tasks.values()], force=True
             )
-            self._client.run(remote.release, self._hunt_id, on_error="ignore")
+            self._client.run(release, self._hunt_id, on_error="ignore")
         self._remote_tasks.clear()
         self._local_tasks.clear()
         self._local_workers.give_up()
@@ -234,6 +229,8 @@ def _versions_of(host: dict[str, Any]) -> str:
     return f"{f'splitbrain {version}' if version else 'no splitbrain'} on Python {python}"
 
 
+# --- on a Dask worker ---------------------------------------------------------------------------
+
 _POLL_S = 1.0
 _idle: dict[str, list[LocalWorkers]] = {}
 """The idle processes of each hunt that has not ended."""
@@ -249,7 +246,8 @@ class CodeDiffers(Exception):
 def carry_out(hunt: str, data: bytes, code: bytes) -> bytes:
     """Carry out a task of a hunt that leaves no files.
 
-    The code is compared before each task, because workers join and files change during a hunt.
+    The code is compared before each task, because workers join and files change during a hunt.  The
+    task arrives pickled, so that it is not decoded before that comparison.
 
     Raises:
         CodeDiffers: this worker's code is not ``code``.
@@ -261,12 +259,12 @@ def carry_out(hunt: str, data: bytes, code: bytes) -> bytes:
     if problem := difference(hunt, code, get_worker()):
         raise CodeDiffers(problem)
     workers = idle.pop() if idle else LocalWorkers(1)
-    workers.submit(msgspec.json.decode(data, type=Task))
+    workers.start(pickle.loads(data))  # noqa: S301 - Dask already runs the client's code
     while hunt in _idle:
-        for outcome in workers.outcomes(_POLL_S):
+        for reply in workers.replies(_POLL_S):
             idle.append(workers)
-            return msgspec.json.encode(outcome)
-    workers.__exit__()
+            return pickle.dumps(reply)
+    workers.close()
     raise InterruptedError("the hunt has ended")
 
 
@@ -274,7 +272,7 @@ def release(hunt: str) -> None:
     """End the processes of a hunt; the busy ones end within a second or so."""
     _module_files.pop(hunt, None)
     for workers in _idle.pop(hunt, ()):
-        workers.__exit__()
+        workers.close()
 
 
 def difference(hunt: str, code: bytes, dask_worker: Any) -> str:

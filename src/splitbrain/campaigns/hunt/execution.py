@@ -11,16 +11,28 @@ from __future__ import annotations
 import time
 from collections import Counter, deque
 from collections.abc import Callable, Iterable
+from contextlib import ExitStack
 from datetime import UTC, datetime
+from pathlib import Path
 from typing import Any, Protocol
 
 import msgspec
 
 from splitbrain.campaigns.drill.matrix import Catalogs
-from splitbrain.campaigns.hunt.findings import HARNESS, STUCK, Knowledge, Tally, is_violation
-from splitbrain.campaigns.hunt.records import Records
+from splitbrain.campaigns.hunt.dask_workers import DaskWorkers
+from splitbrain.campaigns.hunt.findings import (
+    HARNESS,
+    STUCK,
+    Knowledge,
+    Tally,
+    finding_of,
+    is_violation,
+)
+from splitbrain.campaigns.hunt.records import Records, write_page
 from splitbrain.campaigns.hunt.tasks import (
-    Outcome,
+    LocalWorkers,
+    OneByOne,
+    Reply,
     Report,
     Run,
     Shrink,
@@ -28,11 +40,18 @@ from splitbrain.campaigns.hunt.tasks import (
     Workers,
     command_of,
 )
-from splitbrain.campaigns.hunt.worlds import Choice, Steering
+from splitbrain.campaigns.hunt.worlds import Choice, Steering, Target
+from splitbrain.campaigns.shrink.execution import SmallRun
+from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.contracts.spec import TestSpec
+from splitbrain.env.signals import Signals
 from splitbrain.errors import HostError, SplitbrainError
-from splitbrain.results.hunts import Cause, Finding
+from splitbrain.harness.driver import Progress
+from splitbrain.results.hunts import Finding, Shrunk
 from splitbrain.runner.judge import worst_exit
+from splitbrain.runner.pool import jobs_here
+from splitbrain.runner.result import RunResult
+from splitbrain.runner.run import BrokenRun
 
 _POLL_S = 0.2
 _SAVE_S = 10.0
@@ -103,6 +122,8 @@ class HuntResult(msgspec.Struct, frozen=True, kw_only=True):
         total: what all hunts in its directory have learnt, this one included.
         interrupted: the user ended it early.
         saved: everything that it has learnt is in its directory.
+        page: the page of that directory, if it was written.
+        lost_scheduler: the Dask scheduler disappeared, which ended the hunt.
     """
 
     own: Knowledge
@@ -110,6 +131,8 @@ class HuntResult(msgspec.Struct, frozen=True, kw_only=True):
     seconds: float
     interrupted: bool
     saved: bool
+    page: Path | None = None
+    lost_scheduler: bool = False
 
     @property
     def findings(self) -> tuple[Finding, ...]:
@@ -125,6 +148,57 @@ class HuntResult(msgspec.Struct, frozen=True, kw_only=True):
             harness, stuck = finding.cause.checker == HARNESS, finding.cause.kind in STUCK
             codes.append(4 if harness else 3 if stuck else 1)
         return worst_exit(codes)
+
+
+def run_hunt(
+    target: Target,
+    request: Request,
+    catalogs: Catalogs,
+    reporter: Reporter,
+    *,
+    jobs: int | None = None,
+    dask: str | None = None,
+    progress: Callable[[Progress], None] | None = None,
+) -> HuntResult:
+    """Hunt on the workers that suit the target, and write the page of the hunt's directory.
+
+    Args:
+        target: what is tested.
+        request: limits the hunt.
+        catalogs: loads the target's plugins.
+        reporter: shows the hunt to the user.
+        jobs: the number of simulations in parallel; by default as many as this machine allows.
+        dask: the address of a Dask scheduler, for a simulated target.
+        progress: called during runs on real nodes.
+    """
+    with ExitStack() as stack:
+        signals = stack.enter_context(Signals(own_process=True).campaign())
+        workers: Workers = OneByOne(catalogs, signals, progress)
+        cluster = None
+        if target.simulated:
+            workers = pool = stack.enter_context(LocalWorkers(jobs or jobs_here()))
+            if dask:
+                workers = cluster = stack.enter_context(DaskWorkers(dask, target.load, pool))
+
+        def is_scheduler_lost() -> bool:
+            return cluster is not None and cluster.lost
+
+        result = Hunt(
+            request,
+            world=target.world,
+            workers=workers,
+            reporter=reporter,
+            catalogs=catalogs,
+            stopped=lambda: signals.count > 0 or is_scheduler_lost(),
+        ).run()
+        result = msgspec.structs.replace(result, lost_scheduler=is_scheduler_lost())
+    records = Records(request.directory)
+    try:
+        write_page(records, result.total, catalogs.of(target.load), catalogs)
+    except HostError as error:  # the result is valid without its page
+        reporter.complain(str(error))
+        return result
+    return msgspec.structs.replace(result, page=records.page)
 
 
 class Hunt:
@@ -192,12 +266,12 @@ class Hunt:
         while not self._is_over():
             self._assign_tasks()
             try:
-                outcomes = self._workers.outcomes(_POLL_S)
+                replies = self._workers.replies(_POLL_S)
             except HostError:
                 self._finish()
                 raise
-            for outcome in outcomes:
-                self._handle_outcome(outcome)
+            for reply in replies:
+                self._handle_reply(reply)
             self._reporter.progress(self._figures())
             if self._clock() - self._saved_s > _SAVE_S:
                 self._save()
@@ -247,7 +321,7 @@ class Hunt:
                     self._world(self._steering.choose(self._world_count, self._knowledge))
                 )
             self._running_tasks[task.number] = task
-            self._workers.submit(task)
+            self._workers.start(task)
 
     def _make_run(self, spec: TestSpec, *, report: bool = False) -> Run:
         """A task with a new number; each run on real nodes leaves a run directory."""
@@ -292,68 +366,77 @@ class Hunt:
         kinds = tuple(dict.fromkeys((finding.cause.kind, *finding.kinds)))
         return Shrink(self._last_task_number, finding.spec, kinds, remaining_s)
 
-    # --- outcomes ---------------------------------------------------------------------------------
+    # --- replies ----------------------------------------------------------------------------------
 
-    def _handle_outcome(self, outcome: Outcome) -> None:
-        task = self._running_tasks.pop(outcome.number)
-        if task.spec.substrate != "sim":
-            self._real_run_s = max(self._real_run_s, outcome.simulated_s)
-        finding = self._followups.pop(outcome.number, None)
+    def _handle_reply(self, reply: Reply) -> None:
+        task, value = self._running_tasks.pop(reply.number), reply.value
+        if task.spec.substrate != "sim" and isinstance(value, RunResult):
+            self._real_run_s = max(self._real_run_s, value.seconds)
+        failure = (
+            finding_of(value, task.spec) if isinstance(value, RunResult | BrokenRun) else None
+        )
+        finding = self._followups.pop(reply.number, None)
         if finding is not None:
-            self._learn(Knowledge(processor_s=outcome.processor_s))
-            if not isinstance(task, Run) and outcome.verdict == "error":
-                self._reporter.complain(f"{finding.cause}: {outcome.sentence}")
+            self._learn(Knowledge(processor_s=reply.processor_s))
+            if isinstance(value, BrokenRun) and not isinstance(task, Run):
+                self._reporter.complain(f"{finding.cause}: {value.sentence}")
                 self._report_finding(finding)
             else:
-                self._advance(_with_outcome(finding, outcome))
+                self._advance(_followed_up(finding, reply, failure))
             return
-        world_tally = Tally(runs=1, worlds=(task.spec,))
-        # Worlds near an expensive one are expensive, too, and reach fewer places per processor second.
-        average_s = self._knowledge.processor_s / max(1, self._knowledge.runs)
-        is_cheap = outcome.processor_s <= average_s or not self._knowledge.runs
-        place_tally = world_tally if is_cheap else Tally(runs=1)
-        self._learn(
-            Knowledge(
-                runs=1,
-                simulated_s=outcome.simulated_s,
-                processor_s=outcome.processor_s,
-                undecided={outcome.reason: world_tally} if outcome.verdict == "unknown" else {},
-                places={name: place_tally for name, count in outcome.places.items() if count},
-            )
-        )
-        old_finding = self._retries.pop(outcome.number, None)
+        self._count_run(task.spec, reply, failure)
+        old_finding = self._retries.pop(reply.number, None)
         if old_finding is not None:
-            self._pass_counts[old_finding.key] += outcome.cause is None
+            self._pass_counts[old_finding.key] += failure is None
             tries = 1 if task.spec.substrate == "sim" else _REAL_TRIES
-            if outcome.cause is None and self._pass_counts[old_finding.key] < tries:
+            if failure is None and self._pass_counts[old_finding.key] < tries:
                 self._retry(old_finding, task.spec)
                 return
-            gone = "" if outcome.cause is not None else _today()
             repeated_finding = msgspec.structs.replace(
-                old_finding, runs=1, last_seen=_today(), gone=gone
+                old_finding, runs=1, last_seen=_today(), gone="" if failure else _today()
             )
             self._learn(Knowledge(findings={repeated_finding.key: repeated_finding}))
             self._advance(repeated_finding)
-        elif outcome.cause is not None:
-            self._record_failure(task.spec, outcome.cause, outcome)
+        elif failure is not None:
+            self._record_failure(failure)
 
-    def _record_failure(self, spec: TestSpec, cause: Cause, outcome: Outcome) -> None:
+    def _count_run(self, spec: TestSpec, reply: Reply, failure: Finding | None) -> None:
+        """Record the effort of a world's run, the places that it reached, and a missing verdict."""
+        world_tally = Tally(runs=1, worlds=(spec,))
+        counted = Knowledge(runs=1, processor_s=reply.processor_s)
+        run = reply.value
+        if run is None:
+            counted += Knowledge(undecided={"its worker was lost": world_tally})
+        elif isinstance(run, RunResult):
+            # Worlds near an expensive one are also expensive, and reach fewer places per CPU second.
+            average_s = self._knowledge.processor_s / max(1, self._knowledge.runs)
+            is_cheap = reply.processor_s <= average_s or not self._knowledge.runs
+            place_tally = world_tally if is_cheap else Tally(runs=1)
+            is_exception = failure is not None and failure.sentence in run.exceptions
+            counted += Knowledge(
+                simulated_s=run.seconds,
+                undecided={run.reason or "": world_tally}
+                if run.unknown and not is_exception
+                else {},
+                places={name: place_tally for name, count in run.places.items() if count},
+            )
+        self._learn(counted)
+
+    def _record_failure(self, failure: Finding) -> None:
         """Record the failure of a world's run, and follow it up if it is the first of its cause."""
-        extended_options = {**spec.options, "recovery-seconds": _RECOVERY_LIMIT_S}
-        if cause.kind in STUCK and spec.options != extended_options:
+        spec = failure.spec
+        extended_options = {
+            **spec.options,
+            **RunOptions.named(recovery_seconds=_RECOVERY_LIMIT_S),
+        }
+        if failure.cause.kind in STUCK and spec.options != extended_options:
             self._queued_tasks.append(
                 self._make_run(msgspec.structs.replace(spec, options=extended_options))
             )
             return
-        finding = Finding(
-            cause=cause,
-            spec=spec,
-            kinds=outcome.kinds,
-            sentence=outcome.sentence,
-            digest=outcome.digest,
+        finding = msgspec.structs.replace(
+            failure,
             after_s=self._knowledge.processor_s,
-            directory=outcome.directory,
-            command=outcome.command,
             first_seen=_today(),
             last_seen=_today(),
         )
@@ -407,26 +490,28 @@ class Hunt:
         )
 
 
-def _with_outcome(finding: Finding, outcome: Outcome) -> Finding:
-    """The finding, updated by the outcome of its last task."""
-    if outcome.small is not None:
-        return msgspec.structs.replace(finding, small=outcome.small)
-    if finding.small is not None:
+def _followed_up(finding: Finding, reply: Reply, failure: Finding | None) -> Finding:
+    """The finding, updated by the reply to its last task; ``failure`` is that of a repeated run."""
+    value = reply.value
+    if isinstance(value, Shrunk):
+        return msgspec.structs.replace(finding, small=value)
+    if isinstance(value, SmallRun):
         return msgspec.structs.replace(
             finding,
-            sentence=outcome.sentence,
-            directory=outcome.directory,
-            command=outcome.command,
-            test=outcome.test,
+            sentence=value.finished.sentence,
+            directory=str(value.finished.directory),
+            command=value.finished.again,
+            test=str(value.test),
         )
-    has_failed = outcome.cause is not None
+    if isinstance(value, RunResult) and not finding.directory:
+        finding = msgspec.structs.replace(
+            finding, directory=str(value.directory), command=finding.command or value.again
+        )
     return msgspec.structs.replace(
         finding,
         tried=finding.tried + 1,
-        failed=finding.failed + has_failed,
-        identical=has_failed and outcome.digest == finding.digest,
-        directory=finding.directory or outcome.directory,
-        command=finding.command or outcome.command,
+        failed=finding.failed + (failure is not None),
+        identical=failure is not None and failure.digest == finding.digest,
     )
 
 

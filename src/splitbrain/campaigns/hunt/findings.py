@@ -15,11 +15,12 @@ from typing import Any
 import msgspec
 
 from splitbrain.checkers.kinds import NODE_CRASH, NOT_RECOVERED, REPLICAS
-from splitbrain.checkers.verdict import Result
+from splitbrain.checkers.verdict import INVALID, Result
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.history.history import History
 from splitbrain.results.anomalies import findings
 from splitbrain.results.hunts import Cause, Finding
+from splitbrain.runner.result import RunResult
+from splitbrain.runner.run import BrokenRun
 
 HARNESS = "harness"
 """Stands for the checker if the run itself broke."""
@@ -30,6 +31,8 @@ STUCK: Mapping[str, str] = {
 }
 """Failures in which clients were not served again, or replicas did not recover, although all faults had
 ended: the kinds, with their checkers."""
+_BROKEN = ("checker-crashed", "broken-contract")
+"""Reasons for *unknown* that show a bug in splitbrain or a plugin."""
 _DETAIL_MAX = 120
 
 
@@ -38,20 +41,46 @@ def is_violation(cause: Cause) -> bool:
     return cause.checker != HARNESS and cause.kind not in STUCK
 
 
-def cause_of(result: Result, history: History, workload: str) -> Cause:
-    """The cause of an invalid result."""
-    first = findings(result)[0]
-    crashed = first.anomaly.kind == NODE_CRASH
-    reason = first.anomaly.explanation.partition(": ")[2] if crashed else ""
-    return Cause(first.anomaly.kind, first.checker, workload, without_numbers(reason))
+def finding_of(run: RunResult | BrokenRun, spec: TestSpec) -> Finding | None:
+    """The row of hunt.json for a run of that spec; None if the run did not fail.
+
+    A simulation with an uncaught exception counts as broken, unless it shows something worse.  On real
+    nodes, drivers raise all kinds of exceptions when a connection breaks.
+    """
+    if isinstance(run, BrokenRun):
+        cause = Cause(run.error, HARNESS, spec.workload, without_numbers(run.sentence))
+        return Finding(cause=cause, spec=spec, sentence=run.sentence)
+    sentence, found = run.sentence, _cause_of(run.result, spec.workload)
+    if found is None and run.exceptions and spec.substrate == "sim":
+        sentence = run.exceptions[0]
+        error = sentence.split()[0].removesuffix(":")
+        found = Cause(error, HARNESS, spec.workload, without_numbers(sentence))
+    if found is None:
+        return None
+    return Finding(
+        cause=found,
+        spec=spec,
+        kinds=run.kinds_in_order,
+        sentence=sentence,
+        digest=run.digest,
+        directory=str(run.directory or ""),
+        command=run.again if run.directory else "",
+    )
 
 
-def stuck_cause_of(result: Result, workload: str) -> Cause | None:
-    """The cause of a run without a verdict whose cluster got stuck."""
+def _cause_of(result: Result, workload: str) -> Cause | None:
+    """The cause of a result that is invalid, or whose cluster got stuck or whose checker broke."""
+    if result.verdict == INVALID:
+        first = findings(result)[0]
+        crashed = first.anomaly.kind == NODE_CRASH
+        reason = first.anomaly.explanation.partition(": ")[2] if crashed else ""
+        return Cause(first.anomaly.kind, first.checker, workload, without_numbers(reason))
     reasons = {result.reason, *(part.reason for part in result.checkers.values())}
     for kind, checker in STUCK.items():
         if kind in reasons:
             return Cause(kind, checker, workload)
+    if result.reason in _BROKEN:
+        return Cause(result.reason, HARNESS, workload, without_numbers(result.summary))
     return None
 
 

@@ -1,4 +1,4 @@
-"""``splitbrain selftest``: a hunt for each seeded bug of minitikv that knows only the bug's name.
+"""``splitbrain selftest``: hunts for each seeded bug of the default system, given only its name.
 
     store/selftest/<bug>/      the directory of its hunts, see ``records``
 
@@ -8,18 +8,39 @@ rest of their processor time.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Literal
 
-from splitbrain.campaigns.hunt.execution import HuntResult, Request
+from splitbrain.campaigns.drill.matrix import Catalogs
+from splitbrain.campaigns.hunt.execution import Hunt, HuntResult, Reporter, Request
 from splitbrain.campaigns.hunt.findings import HARNESS, Knowledge
 from splitbrain.campaigns.hunt.records import Records
+from splitbrain.campaigns.hunt.tasks import LocalWorkers
+from splitbrain.campaigns.hunt.worlds import Target
+from splitbrain.contracts.settings import DEFAULTS
+from splitbrain.env.signals import Signals
 from splitbrain.errors import UnknownName
 from splitbrain.results.hunts import Trial
 from splitbrain.runner.catalog import Catalog
+from splitbrain.runner.pool import jobs_here
 
-SYSTEM = "minitikv"
+
+@contextmanager
+def hunter(
+    catalogs: Catalogs, reporter: Reporter, jobs: int | None
+) -> Iterator[Callable[[str, Request], HuntResult]]:
+    """Yields the function that hunts for one bug.  Its hunts share workers and a signal handler."""
+    with Signals().campaign() as signals, LocalWorkers(jobs or jobs_here()) as workers:
+        yield lambda bug, request: Hunt(
+            request,
+            world=Target((), {"bugs": (bug,)}, catalogs.of(())).world,
+            workers=workers,
+            reporter=reporter,
+            catalogs=catalogs,
+            stopped=lambda: signals.count > 0,
+        ).run()
 
 
 def trial_of(bug: str, knowledge: Knowledge, limit_s: float) -> Trial:
@@ -46,7 +67,7 @@ def bugs_named(names: Sequence[str], catalog: Catalog) -> tuple[str, ...]:
     Raises:
         UnknownName: there is no such bug.
     """
-    bugs = catalog.systems[SYSTEM]().bugs
+    bugs = catalog.systems[DEFAULTS["system"]]().bugs
     for name in names:
         if name not in bugs:
             raise UnknownName("bug", name, bugs)

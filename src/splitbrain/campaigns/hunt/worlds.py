@@ -428,6 +428,7 @@ class Target:
                 f"{SETTINGS[drawn_settings[0]].flag}: a simulated hunt draws that for each run; "
                 "leave it out"
             )
+        self.load: tuple[str, ...] = tuple(settings.get("load", ()))
         self._workloads = tuple(workloads)
         self._settings = settings
         self._catalog = catalog
@@ -461,6 +462,6 @@ class Target:
         return msgspec.structs.replace(
             world,
             bugs=tuple(dict.fromkeys(self._settings.get("bugs", ()))),
-            load=tuple(self._settings.get("load", ())),
+            load=self.load,
             options={**world.options, **options_of(self._settings.get("options", {}))},
         )

@@ -18,8 +18,8 @@ from splitbrain.results.anomalies import findings
 from splitbrain.results.hunts import Shrunk
 from splitbrain.runner.catalog import Catalog, make_system, parts_of
 from splitbrain.runner.judge import judge_run
-from splitbrain.runner.memory_run import run_in_memory
-from splitbrain.runner.run import Finished, run_spec
+from splitbrain.runner.result import RunResult
+from splitbrain.runner.run import run
 
 
 class SmallRun(msgspec.Struct, frozen=True, kw_only=True):
@@ -33,7 +33,7 @@ class SmallRun(msgspec.Struct, frozen=True, kw_only=True):
     """
 
     shrunk: Shrunk
-    finished: Finished
+    finished: RunResult
     test: Path
     failed: int
     tried: int
@@ -60,7 +60,7 @@ def shrink_spec(
         CannotError: the spec itself does not show such an anomaly.
     """
     return Search(
-        kinds[0], lambda tried: run_in_memory(tried, catalog), seconds, progress
+        kinds[0], lambda tried: run(tried, catalog, store=None), seconds, progress
     ).shrink(spec)
 
 
@@ -89,21 +89,21 @@ def shrink_run(
         CannotError: the anomaly does not occur again.
     """
     catalog = stored_catalog(directory, load)
-    run = stored_run(directory)
-    result = run.result or judge_run(parts_of(run.spec, catalog), run.history)
+    original = stored_run(directory)
+    result = original.result or judge_run(parts_of(original.spec, catalog), original.history)
     if result.verdict != INVALID:
         raise RequestError(
             f"{directory}: the run is {result.verdict}, so there is nothing to shrink"
         )
     kinds = [finding.anomaly.kind for finding in findings(result)]
-    if run.spec.substrate == "sim":
-        shrunk = shrink_spec(run.spec, kinds, catalog, seconds=seconds, progress=progress)
+    if original.spec.substrate == "sim":
+        shrunk = shrink_spec(original.spec, kinds, catalog, seconds=seconds, progress=progress)
         return write_small_run(shrunk, kinds[0], catalog, store)
     search = SearchOnNodes(kinds[0], catalog, store, seconds, progress, attempts=attempts)
-    shrunk = search.shrink(repeated_spec(run.spec, run.history))
+    shrunk = search.shrink(repeated_spec(original.spec, original.history))
     search.count()
     return _with_test(
-        shrunk, kinds[0], catalog, search.run.finished, failed=search.failed, tried=search.tried
+        shrunk, kinds[0], catalog, search.run, failed=search.failed, tried=search.tried
     )
 
 
@@ -116,14 +116,16 @@ def write_small_run(shrunk: Shrunk, kind: str, catalog: Catalog, store: Path) ->
         catalog: of names.
         store: where the directory is made.
     """
-    finished = run_spec(shrunk.spec, catalog, store)
-    failed = any(anomaly.kind == kind for anomaly in finished.result.evidence)
-    return _with_test(shrunk, kind, catalog, finished, failed=int(failed), tried=1)
+    finished = run(shrunk.spec, catalog, store=store)
+    return _with_test(
+        shrunk, kind, catalog, finished, failed=int(kind in finished.kinds), tried=1
+    )
 
 
 def _with_test(
-    shrunk: Shrunk, kind: str, catalog: Catalog, finished: Finished, *, failed: int, tried: int
+    shrunk: Shrunk, kind: str, catalog: Catalog, finished: RunResult, *, failed: int, tried: int
 ) -> SmallRun:
+    assert finished.directory is not None
     path = finished.directory / file_name(kind)
     system = make_system(shrunk.spec, catalog)
     text = python_test(shrunk.spec, system, kind, finished.sentence, failed=failed, tried=tried)

@@ -1,9 +1,9 @@
-"""The steps by which ``splitbrain shrink`` searches a smaller test in simulation.
+"""The steps by which ``splitbrain shrink`` searches for a smaller test.
 
-First the random faults are replaced by the recorded schedule, and the random operations by a script.
-Then parts of the test are left out as long as the anomaly still occurs: first those that save the most
-time in all further runs (the time after the anomaly, unrelated operations), then faults, waits, nodes,
-options, clients and the remaining operations.
+In simulation, the random faults are first replaced by the recorded schedule, and the random operations
+by a script.  Then parts of the test are left out as long as the anomaly still occurs: first those that
+save the most time in all further runs (the time after the anomaly, unrelated operations), then faults,
+waits, nodes, options, clients and the remaining operations.
 """
 
 from __future__ import annotations
@@ -39,55 +39,14 @@ from splitbrain.campaigns.shrink.spec import (
     without_node,
 )
 from splitbrain.checkers.bands import phase_marks
-from splitbrain.checkers.verdict import INVALID
 from splitbrain.contracts.spec import ScriptedOperation, TestSpec
 from splitbrain.errors import CannotError, SplitbrainError
 from splitbrain.history.op import NEMESIS
 from splitbrain.results.hunts import Shrunk
-from splitbrain.results.runs import point_latest, read_run
+from splitbrain.results.runs import point_latest
 from splitbrain.runner.catalog import Catalog
-from splitbrain.runner.memory_run import MemoryRun
-from splitbrain.runner.run import Abandoned, Finished, run_spec
-
-T = TypeVar("T")
-
-
-def minimize(
-    items: Sequence[T], holds: Callable[[tuple[T, ...]], bool], *, min_count: int = 0
-) -> tuple[T, ...]:
-    """A minimal subsequence of the items for which ``holds`` is still true.
-
-    No single item of the result can be left out, unless ``holds`` depends on more than its argument,
-    or returns False because its time is over.  Zeller and Hildebrandt, "Simplifying and Isolating
-    Failure-Inducing Input" (2002), without the tests of single chunks, for which the property seldom
-    holds: here chunks are left out from the end of the list, after a first test of the empty list.
-
-    >>> minimize(range(100), lambda part: 17 in part and 60 in part)
-    (17, 60)
-
-    Args:
-        items: ``holds`` is true for all of them together; that is not tested.
-        holds: the property.
-        min_count: the minimum number of items in the result.
-    """
-    kept = tuple(items)
-    if kept and not min_count and holds(()):
-        return ()
-    size = (len(kept) + 1) // 2
-    while size and len(kept) > min_count:
-        end, old_count = len(kept), len(kept)
-        while end > 0:
-            begin = max(0, end - size)
-            shorter = kept[:begin] + kept[end:]
-            if len(shorter) >= max(min_count, 1) and holds(shorter):
-                kept = shorter
-            end = begin
-        if size > 1:
-            size = (min(size, len(kept)) + 1) // 2
-        elif len(kept) == old_count:
-            break
-    return kept
-
+from splitbrain.runner.result import RunResult
+from splitbrain.runner.run import Abandoned, run
 
 _SECOND = 1_000_000_000
 _AFTER_S = 0.5
@@ -112,12 +71,12 @@ class Search:
     """The smallest test so far, and the steps that look for a smaller one."""
 
     spec: TestSpec
-    run: MemoryRun
+    run: RunResult
 
     def __init__(
         self,
         kind: str,
-        run_test: Callable[[TestSpec], MemoryRun],
+        run_test: Callable[[TestSpec], RunResult],
         seconds: float,
         progress: Callable[[Shrunk], None] | None,
         *,
@@ -181,15 +140,15 @@ class Search:
             )
         self.spec, self.run = spec, run
 
-    def failing_run(self, spec: TestSpec) -> MemoryRun | None:
+    def failing_run(self, spec: TestSpec) -> RunResult | None:
         """A run of the test with the anomaly; None: it does not have it."""
         self._tries += 1
         run = self._run_test(spec)
         return run if self.shows(run) else None
 
-    def shows(self, run: MemoryRun) -> bool:
+    def shows(self, run: RunResult) -> bool:
         """Whether a run has the anomaly."""
-        return run.result.verdict == INVALID and self._kind in run.kinds
+        return run.invalid and self._kind in run.kinds
 
     @property
     def elapsed_s(self) -> float:
@@ -458,18 +417,20 @@ def _droppable_options(spec: TestSpec) -> Sequence[str]:
     return [name for name in spec.options if name != _CHECK]
 
 
+# --- on real nodes ------------------------------------------------------------------------------
+
 _BEFORE_NS = 5_000_000_000
 """Faults that ended up to this long before the anomaly may have caused it: a failover takes seconds."""
 
 
-class NodeRun(MemoryRun, frozen=True, kw_only=True):
-    """A run on real nodes, with its directory."""
-
-    finished: Finished
-
-
 class SearchOnNodes(Search):
-    """The smallest test so far; the store keeps only the directory of its run.
+    """The search on real nodes, where a run takes many seconds and may not fail.
+
+    There is time for a few dozen runs, so the steps that shorten all later runs come first: only the
+    faults and operations around the anomaly are kept, then only its own operations.  Faults and nodes
+    come next, and single operations last.  A smaller test may need one more run to fail than the first
+    test did, because a test that seldom fails is of little use.  Only the directory of the smallest
+    test's run is kept.
 
     Args:
         kind: of the anomaly.
@@ -482,8 +443,6 @@ class SearchOnNodes(Search):
     Attributes:
         failed, tried: the anomaly occurred in ``failed`` of ``tried`` runs of the smallest test.
     """
-
-    run: NodeRun
 
     def __init__(
         self,
@@ -537,15 +496,15 @@ class SearchOnNodes(Search):
         """Whether the remaining time is needed to count how often the smallest test fails."""
         return self.elapsed_s + (self._attempts - 1) * self._run_s > self._limit_s
 
-    def failing_run(self, spec: TestSpec) -> NodeRun | None:
+    def failing_run(self, spec: TestSpec) -> RunResult | None:
         """The first run with the anomaly, of up to ``_runs_max`` runs."""
         self.remove_other_runs()
         for number in range(1, self._runs_max + 1):
             self._tries += 1
-            run = self._run_on_nodes(spec)
-            if self.shows(run):
+            result = self._run_on_nodes(spec)
+            if self.shows(result):
                 self.failed, self.tried = 1, number
-                return run
+                return result
             if self.elapsed_s > self._limit_s:
                 break
         return None
@@ -554,30 +513,30 @@ class SearchOnNodes(Search):
         """Run the smallest test up to its maximum number of runs, to count how often it fails."""
         with contextlib.suppress(KeyboardInterrupt, SplitbrainError):
             while self.tried < self._attempts and self.elapsed_s < self._limit_s:
-                run = self._run_on_nodes(self.spec)
+                self.failed += self.shows(self._run_on_nodes(self.spec))
                 self.tried += 1
-                self.failed += self.shows(run)
         self.remove_other_runs()
 
     def remove_other_runs(self) -> None:
         """Remove the directories of all runs except that of the smallest test."""
         if not self._is_repeated:
             return
-        smallest_run = self.run.finished.directory
+        smallest_run = self.run.directory
+        assert smallest_run is not None
         for directory in self._directories:
             if directory != smallest_run:
                 shutil.rmtree(directory, ignore_errors=True)
         self._directories = [smallest_run]
         point_latest(self._store, smallest_run)
 
-    def _run_on_nodes(self, spec: TestSpec) -> NodeRun:
+    def _run_on_nodes(self, spec: TestSpec) -> RunResult:
         """Run a test; raises KeyboardInterrupt if the user ends the run."""
         began_s = time.monotonic()
         try:
-            finished = run_spec(
+            finished = run(
                 spec,
                 self._catalog,
-                self._store,
+                store=self._store,
                 progress=lambda _state: self._show_progress(
                     self.best if self._is_repeated else None
                 ),
@@ -588,15 +547,46 @@ class SearchOnNodes(Search):
         if finished.interrupted:
             raise KeyboardInterrupt
         self._run_s = time.monotonic() - began_s
-        run = read_run(finished.directory)
-        return NodeRun(
-            spec=run.spec,
-            history=run.history,
-            result=finished.result,
-            faults=run.faults,
-            events=run.events,
-            seconds=finished.seconds,
-            places={},
-            digest="",
-            finished=finished,
-        )
+        return finished
+
+
+# --- delta debugging ----------------------------------------------------------------------------
+
+T = TypeVar("T")
+
+
+def minimize(
+    items: Sequence[T], holds: Callable[[tuple[T, ...]], bool], *, min_count: int = 0
+) -> tuple[T, ...]:
+    """A minimal subsequence of the items for which ``holds`` is still true.
+
+    No single item of the result can be left out, unless ``holds`` depends on more than its argument,
+    or returns False because its time is over.  Zeller and Hildebrandt, "Simplifying and Isolating
+    Failure-Inducing Input" (2002), without the tests of single chunks, for which the property seldom
+    holds: here chunks are left out from the end of the list, after a first test of the empty list.
+
+    >>> minimize(range(100), lambda part: 17 in part and 60 in part)
+    (17, 60)
+
+    Args:
+        items: ``holds`` is true for all of them together; that is not tested.
+        holds: the property.
+        min_count: the minimum number of items in the result.
+    """
+    kept = tuple(items)
+    if kept and not min_count and holds(()):
+        return ()
+    size = (len(kept) + 1) // 2
+    while size and len(kept) > min_count:
+        end, old_count = len(kept), len(kept)
+        while end > 0:
+            begin = max(0, end - size)
+            shorter = kept[:begin] + kept[end:]
+            if len(shorter) >= max(min_count, 1) and holds(shorter):
+                kept = shorter
+            end = begin
+        if size > 1:
+            size = (min(size, len(kept)) + 1) // 2
+        elif len(kept) == old_count:
+            break
+    return kept

@@ -2,7 +2,7 @@
 
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.runner import catalog
-from splitbrain.runner.memory_run import run_in_memory
+from tests.runs import run_in_memory
 
 
 def test_a_bank_keeps_its_total_while_the_cluster_grows_and_shrinks():

@@ -13,7 +13,6 @@ from splitbrain.cluster.edge.core import Answer, Batch
 from splitbrain.cluster.edge.deliver import Keys, deliver, number_key
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import Definite
-from splitbrain.history.history import History
 from splitbrain.runner import catalog as catalogs
 from splitbrain.runner.judge import judge_run
 from splitbrain.systems.minitikv.workloads.edge import edge
@@ -26,7 +25,7 @@ def judge_spec(spec: TestSpec, deliver_: Any = deliver) -> Result:
     workloads = {"edge": partial(edge, deliver=deliver_)}
     catalog = msgspec.structs.replace(CATALOG, workloads=workloads)
     test = catalogs.resolve(spec, catalog)
-    history = History(record_run(test).ops)
+    history = record_run(test).history()
     return judge_run(catalogs.parts_of(test.spec, catalog), history)
 
 

@@ -15,10 +15,10 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import RequestError, Unsupported
 from splitbrain.harness.generator import invocations
 from splitbrain.runner.catalog import builtin, resolve
-from splitbrain.runner.memory_run import run_in_memory
 from splitbrain.runner.request import run_trial
 from splitbrain.systems.minitikv.system import Minitikv
 from splitbrain.systems.minitikv.workloads.replicas import FinalComparison
+from tests.runs import run_in_memory
 
 CHECK = {"check": "replicas"}
 

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from splitbrain.campaigns.drill import parallel as worker_pool
+from splitbrain.campaigns.drill import parallel
 from splitbrain.campaigns.drill.parallel import parallel_ranges
 from splitbrain.campaigns.drill.plan import make_plan
 
@@ -93,10 +93,10 @@ def test_one_that_dies_is_told_and_the_others_are_as_ever(
     assert sequential.exit_code == 0, sequential.output
     expected = histories(json.loads(sequential.stdout), tmp_path)
     monkeypatch.setenv("MORTAL", "yes")
-    monkeypatch.setattr(worker_pool, "WORTH_S", 0)
-    parallel = invoke("drill", path, "--jobs", 2, "--json")
-    assert parallel.exit_code == 4, parallel.output
-    row = json.loads(parallel.stdout)
+    monkeypatch.setattr(parallel, "WORTH_S", 0)
+    in_parallel = invoke("drill", path, "--jobs", 2, "--json")
+    assert in_parallel.exit_code == 4, in_parallel.output
+    row = json.loads(in_parallel.stdout)
     runs = histories(row, tmp_path)
     assert [run[0] for run in runs] == [1, 1, 2], "in the order of the file"
     assert [run[2] for run in runs] == [run[2] for run in expected]

@@ -1,0 +1,88 @@
+"""Released functions and classes for running a test, as adapters of ``runner.run.run``."""
+
+from __future__ import annotations
+
+import asyncio
+from abc import ABC
+from collections.abc import Callable, Mapping
+from pathlib import Path
+from typing import Any
+
+import msgspec
+
+from splitbrain.contracts.spec import TestSpec
+from splitbrain.contracts.test import Recorder, Test
+from splitbrain.contracts.testbed import RunInfo
+from splitbrain.env.signals import Signals
+from splitbrain.harness.driver import Progress, drive
+from splitbrain.runner import run as runs
+from splitbrain.runner.catalog import Catalog
+from splitbrain.runner.result import RunResult, WatchedResult
+
+
+def run_spec(
+    spec: TestSpec,
+    catalog: Catalog,
+    store: Path,
+    *,
+    progress: Callable[[Any], None] | None = None,
+    own_process: bool = False,
+    on_directory: Callable[[Path], None] | None = None,
+    find_triggers: bool = False,
+) -> RunResult:
+    return runs.run(
+        spec,
+        catalog,
+        store=store,
+        progress=progress,
+        signals=Signals(own_process=own_process),
+        on_directory=on_directory,
+        find_triggers=find_triggers,
+    )
+
+
+class TrialResult(ABC):  # noqa: B024 - abstract only so that the plugin's results are instances
+    """Wraps a result like a ``WatchedResult``."""
+
+    def __init__(self, finished: RunResult, *, command: str | None) -> None:
+        self.finished = finished
+        self.command = command
+        self._watched = WatchedResult(**msgspec.structs.asdict(finished))
+
+    def __repr__(self) -> str:
+        return repr(self.finished)
+
+
+def _forwarded(name: str) -> property:
+    return property(lambda trial: getattr(trial._watched, name))
+
+
+_FORWARDED = """
+    anomalies directory history invalid kinds looked reason report result seed sentence spec unknown
+    valid verdict
+"""
+for _name in _FORWARDED.split():
+    setattr(TrialResult, _name, _forwarded(_name))
+TrialResult.register(WatchedResult)
+
+
+class RunOutcome(msgspec.Struct, frozen=True, kw_only=True):
+    """How a test ended; ``status`` is ``finished`` or ``interrupted``."""
+
+    status: str
+    seconds: float
+    ops: int
+
+
+async def run_test(
+    test: Test,
+    run: RunInfo,
+    recorder: Recorder,
+    *,
+    stop: asyncio.Event | None = None,
+    progress: Callable[[Progress], None] | None = None,
+    read_marks: Callable[[], Mapping[str, str]] | None = None,
+) -> RunOutcome:
+    end = await drive(test, run, recorder, stop=stop, progress=progress, read_marks=read_marks)
+    status = "interrupted" if end.interrupted else "finished"
+    return RunOutcome(status=status, seconds=end.time_s, ops=end.ops)

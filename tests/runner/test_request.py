@@ -1,0 +1,115 @@
+"""``splitbrain.run``: a test from Python, with the settings of the command line."""
+
+import asyncio
+import gc
+import json
+import pickle
+import signal
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from splitbrain.errors import RequestError, UnknownName, Unsupported
+from splitbrain.runner.request import run
+
+SHORT = {"on": "sim", "time_limit": 3, "seed": 5}
+BUGGY = {
+    "on": "sim", "bugs": "ack-on-append", "nemesis": ["partition"], "nemesis_interval": 1,
+    "time_limit": 20, "seed": 2, "options": {"trigger-seconds": 0},
+}  # fmt: skip
+
+
+def test_the_command_line_makes_the_same_run(tmp_path):
+    command = "run register --on sim --nemesis all --time-limit 3 --seed 5 --check none --json"
+    completed = subprocess.run(
+        [sys.executable, "-m", "splitbrain", *command.split(), "--store", tmp_path / "cli"],
+        capture_output=True,
+        check=False,
+    )
+    row = json.loads(completed.stdout)
+    result = run("register", nemesis="all", checks="none", store=tmp_path / "python", **SHORT)
+    assert (result.verdict, result.exit_code) == (row["verdict"], completed.returncode)
+    for name in ("spec.json", "history.jsonl"):
+        assert (result.directory / name).read_bytes() == (
+            tmp_path / row["run"] / name
+        ).read_bytes()
+
+
+def test_a_run_in_memory_has_the_same_result_and_leaves_no_trace(tmp_path, monkeypatch, capfd):
+    monkeypatch.chdir(tmp_path)
+    handler = signal.getsignal(signal.SIGINT)
+    in_memory = run("register", store=None, **BUGGY)
+    assert (in_memory.directory, in_memory.report, list(tmp_path.iterdir())) == (None, None, [])
+    stored = run("register", **BUGGY)
+    assert stored.invalid
+    assert stored.report.resolve() == (tmp_path / "store/latest/report.html").resolve()
+    for name in (
+        "sentence",
+        "kinds",
+        "history",
+        "faults",
+        "digest",
+        "places",
+        "again",
+        "seconds",
+    ):
+        assert getattr(in_memory, name) == getattr(stored, name), name
+    assert capfd.readouterr() == ("", "")
+    assert signal.getsignal(signal.SIGINT) is handler
+
+
+def test_a_stored_result_is_frozen_and_reads_its_history_on_demand(tmp_path):
+    result = run("register", store=tmp_path, **SHORT)
+    with pytest.raises(AttributeError):
+        result.sentence = ""
+    data = pickle.dumps(result)
+    assert len(data) < (result.directory / "history.jsonl").stat().st_size / 4
+    assert pickle.loads(data).history == result.history
+
+
+def test_stop_on_anomaly_is_a_setting(tmp_path):
+    result = run("register", store=tmp_path, stop_on_anomaly=True, **BUGGY)
+    assert (result.verdict, result.interrupted) == ("invalid", False)
+    assert result.seconds < BUGGY["time_limit"]
+
+
+def test_simulations_in_parallel_threads_do_not_affect_each_other(tmp_path):
+    threshold = gc.get_threshold()
+    with ThreadPoolExecutor(3) as threads:
+        stores = (tmp_path, tmp_path, None)
+        results = list(threads.map(lambda store: run("register", store=store, **SHORT), stores))
+    assert {result.digest for result in results} == {
+        run("register", store=None, **SHORT).digest
+    }
+    assert gc.get_threshold() == threshold
+
+
+def test_real_processes_run_from_a_thread_of_an_event_loop(tmp_path):
+    async def main():
+        with pytest.raises(RequestError, match="to_thread"):
+            run("register", store=tmp_path)
+        return await asyncio.to_thread(run, "register", nodes=1, time_limit=2, store=tmp_path)
+
+    result = asyncio.run(main())
+    assert (result.spec.substrate, result.verdict) == ("local", "valid"), result
+
+
+@pytest.mark.parametrize(
+    ("settings", "error", "message"),
+    [
+        ({"time_limt": 3}, UnknownName, "time_limit"),
+        ({"time_limit": "long"}, RequestError, "time_limit='long': expected a number"),
+        ({"seed": 1.5}, RequestError, "seed=1.5"),
+        ({"on": None}, UnknownName, "substrate"),
+        ({"system": 3}, RequestError, "system=3"),
+        ({"hosts": "a"}, RequestError, "--on ssh"),
+        ({"store": None}, Unsupported, "only a simulation"),
+        ({"store": None, "on": "sim", "stop_on_anomaly": True}, RequestError, "needs a store"),
+    ],
+)
+def test_a_malformed_request_starts_nothing(settings, error, message, tmp_path):
+    with pytest.raises(error, match=message):
+        run("register", **{"store": tmp_path, **settings})
+    assert not list(tmp_path.iterdir())
