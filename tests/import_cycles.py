@@ -1,0 +1,37 @@
+"""Reports import cycles between the files of a package.  ``make check`` runs this.
+
+Imports inside functions and under ``TYPE_CHECKING`` count.  The exception is a package's
+``__init__`` that loads its public names lazily and lists them only for type checkers.
+"""
+
+from __future__ import annotations
+
+import grimp
+import networkx
+
+LAZY_PACKAGES = ("splitbrain", "splitbrain.cluster")
+
+
+def cycles(package: str) -> list[list[str]]:
+    """One cycle for each group of modules that import each other."""
+    everything = grimp.build_graph(package, cache_dir=None)
+    at_runtime = grimp.build_graph(package, exclude_type_checking_imports=True, cache_dir=None)
+    graph = networkx.DiGraph()
+    for module in sorted(everything.modules):
+        imports = at_runtime if module in LAZY_PACKAGES else everything
+        imported = imports.find_modules_directly_imported_by(module) - {module}
+        graph.add_edges_from((module, other) for other in sorted(imported))
+    return [
+        [source for source, _ in networkx.find_cycle(graph.subgraph(group), min(group))]
+        for group in networkx.strongly_connected_components(graph)
+        if len(group) > 1
+    ]
+
+
+if __name__ == "__main__":
+    found = cycles("splitbrain")
+    for cycle in found:
+        print("Import cycle:", " -> ".join([*cycle, cycle[0]]))
+    if not found:
+        print("No import cycles.")
+    raise SystemExit(bool(found))
