@@ -1,42 +1,46 @@
-# One environment, made once; every target finds it ready the second time.
+# All targets share one environment.  Each installs only the packages that it needs, once.
 PYTHON ?= python3
 VENV := .venv
 BIN := $(VENV)/bin
-STAMP := $(VENV)/.installed
+STAMP := $(VENV)/.installed-dev
+PYTEST_OPTIONS :=
 
-# Every node and every command is a process of its own: none of them should compile all modules anew.
+# Every node and command is a separate process, and would otherwise compile all modules again.
 unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: env demo demo-docker test deep check bench clean
 
 env: $(STAMP)
 
-$(STAMP): pyproject.toml constraints.txt $(wildcard setup.py) $(shell find src -name '*.proto')
-	@echo "Installing splitbrain into $(VENV): some minutes, once"
+# The stem is the name of an extra in pyproject.toml, or "core" for none.
+$(VENV)/.installed-%: pyproject.toml constraints.txt setup.py $(shell find src -name '*.proto')
+	@echo "Installing splitbrain into $(VENV)"
 	@test -x $(BIN)/python || $(PYTHON) -m venv $(VENV)
 	@test -x $(BIN)/pip || $(BIN)/python -m ensurepip --default-pip >/dev/null  # uv leaves it out
-	@PIP_DISABLE_PIP_VERSION_CHECK=1 PIP_CONSTRAINT=$(CURDIR)/constraints.txt $(BIN)/pip install -q -e ".[dev]"
-	@touch $(STAMP)
+	@PIP_DISABLE_PIP_VERSION_CHECK=1 PIP_CONSTRAINT=$(CURDIR)/constraints.txt \
+		$(BIN)/pip install -q -e ".$(filter-out [core],[$*])"
+	@touch $@
 
-demo: $(STAMP)
+demo: $(VENV)/.installed-core
 	@$(BIN)/splitbrain demo
 
-demo-docker: $(STAMP)
+demo-docker: $(VENV)/.installed-docker
 	@$(BIN)/splitbrain image build
 	@$(BIN)/splitbrain demo --on docker
 
 # The same tests with the same examples and seeds each time; `deep` draws new ones, too.
 test: $(STAMP)
-	$(BIN)/pytest -n 3 -m "not deep"
+	$(BIN)/pytest -n 3 -m "not deep" $(PYTEST_OPTIONS)
 
 deep: $(STAMP)
-	$(BIN)/pytest -n 2 -m "deep or hypothesis" --hypothesis-profile=explore --timeout=3600
+	$(BIN)/pytest -n 2 -m "deep or hypothesis" --hypothesis-profile=explore --timeout=3600 $(PYTEST_OPTIONS)
 
 check: $(STAMP)
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
 	$(BIN)/mypy
 	$(BIN)/lint-imports
+	$(BIN)/python tests/import_cycles.py
 
 bench: $(STAMP)
 	@for file in benchmarks/*.py; do echo "== $$file"; $(BIN)/python $$file || exit 1; done

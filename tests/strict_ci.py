@@ -1,0 +1,66 @@
+"""A pytest plugin with the rules of CI.  ``.ci/run`` turns them on with ``--ci FILE``.
+
+CI installs everything that the tests need, so a test that skips for missing software fails.  The
+reason of such a skip must contain the word "install", as in "apt install etcd-server".
+
+Tests that start real processes can lose a race on a busy machine.  If only such tests failed,
+their IDs are written to the file.  Any other failure is a defect and is not retried.
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+PROCESS_MARKERS = {"processes", "docker", "ssh", "browser", "interop"}
+
+_failures: list[pytest.TestReport | pytest.CollectReport] = []
+
+
+def pytest_addoption(parser):
+    parser.addoption(
+        "--ci",
+        type=Path,
+        metavar="FILE",
+        help="fail tests that skip for missing software; list in FILE the failures to retry",
+    )
+
+
+def _reject_missing_software(report, config):
+    if config.option.ci and report.skipped and not hasattr(report, "wasxfail"):
+        _, _, reason = report.longrepr
+        if "install" in reason.lower():
+            report.outcome = "failed"
+            report.longrepr = f"CI must install what this test needs. {reason}"
+    return report
+
+
+@pytest.hookimpl(wrapper=True, tryfirst=True)
+def pytest_make_collect_report(collector):
+    return _reject_missing_software((yield), collector.config)
+
+
+@pytest.hookimpl(wrapper=True, tryfirst=True)
+def pytest_runtest_makereport(item):
+    report = yield
+    markers = {marker.name for marker in item.iter_markers()}
+    report.may_retry = report.failed and bool(markers & PROCESS_MARKERS)
+    return _reject_missing_software(report, item.config)
+
+
+def pytest_runtest_logreport(report):
+    if report.failed:
+        _failures.append(report)
+
+
+pytest_collectreport = pytest_runtest_logreport
+
+
+def pytest_sessionfinish(session, exitstatus):
+    path = session.config.option.ci
+    is_worker = hasattr(session.config, "workerinput")
+    if path is None or is_worker or exitstatus != pytest.ExitCode.TESTS_FAILED:
+        return
+    if all(getattr(report, "may_retry", False) for report in _failures):
+        path.write_text("".join(sorted({f"{report.nodeid}\n" for report in _failures})))
