@@ -9,6 +9,8 @@ their IDs are written to the file.  Any other failure is a defect and is not ret
 
 from __future__ import annotations
 
+import gc
+import sys
 from pathlib import Path
 
 import pytest
@@ -47,6 +49,15 @@ def pytest_runtest_makereport(item):
     markers = {marker.name for marker in item.iter_markers()}
     report.may_retry = report.failed and bool(markers & PROCESS_MARKERS)
     return _reject_missing_software(report, item.config)
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_teardown():
+    """Release what a failed test left open now; otherwise the ResourceWarning fails a later test."""
+    if hasattr(sys, "last_value"):
+        for name in ("last_type", "last_value", "last_traceback", "last_exc"):
+            vars(sys).pop(name, None)
+        gc.collect()
 
 
 def pytest_runtest_logreport(report):

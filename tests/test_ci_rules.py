@@ -10,6 +10,15 @@ import pytest
 from tests.import_cycles import cycles
 
 RACE = "@pytest.mark.processes\ndef test_race(): assert False\n"
+LEAK = """
+@pytest.mark.processes
+def test_race():
+    file = open(__file__)
+    file.cycle = file
+    assert False
+
+def test_later(): __import__("gc").collect()
+"""
 DEFECT = "def test_defect(): assert False\n"
 NO_SERVER = (
     "@pytest.mark.processes\ndef test_server(): pytest.skip('apt install etcd-server')\n"
@@ -24,18 +33,19 @@ NO_ROOT = "def test_root(): pytest.skip('needs root')\n"
     [
         ([NO_ROOT], True, []),
         ([RACE, NO_ROOT], False, ["test_0.py::test_race"]),
+        ([LEAK], False, ["test_0.py::test_race"]),
         ([RACE, DEFECT], False, []),
         ([RACE, NO_SERVER], False, []),
         ([RACE, NO_DRIVER], False, []),
     ],
-    ids=["other-skip", "race", "defect", "missing-server", "missing-driver"],
+    ids=["other-skip", "race", "leak", "defect", "missing-server", "missing-driver"],
 )
 def test_only_failures_of_real_processes_are_retried(tmp_path, sources, passes, retried):
     for number, source in enumerate(sources):
         (tmp_path / f"test_{number}.py").write_text(f"import pytest\n{source}")
     retry_list = tmp_path / "retry.txt"
     retry_list.touch()
-    plugins = ["-p", "xdist.plugin", "-p", "tests.strict_ci"]
+    plugins = ["-p", "xdist.plugin", "-p", "tests.strict_ci", "-Werror"]
     completed = subprocess.run(
         [sys.executable, "-m", "pytest", *plugins, "-n1", f"--ci={retry_list}"],
         cwd=tmp_path,
