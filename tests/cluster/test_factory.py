@@ -10,7 +10,7 @@ import pytest
 from splitbrain.cluster.factory import build_node
 from splitbrain.cluster.messages import RawGet
 from splitbrain.cluster.messages.pd import GetMembers, Tso, TsoReply
-from splitbrain.cluster.messages.pd_errors import PdNotLeader
+from splitbrain.cluster.messages.pd_types import PdNotLeader
 from splitbrain.cluster.pd.config import PdConfig
 from splitbrain.contracts.testbed import Program
 

@@ -13,8 +13,13 @@ import grpc.aio
 import pytest
 
 from splitbrain.cluster.messages import pd, pd_stores
-from splitbrain.cluster.messages.pd_errors import PdBusy, PdNotLeader, PdRegionNotFound
-from splitbrain.cluster.messages.pd_types import StoreMeta, compose_ts
+from splitbrain.cluster.messages.pd_types import (
+    PdBusy,
+    PdNotLeader,
+    PdRegionNotFound,
+    StoreMeta,
+    compose_ts,
+)
 from splitbrain.cluster.messages.region import Peer, Region
 from splitbrain.cluster.rpc import eraftpb_pb2 as eraftpb
 from splitbrain.cluster.rpc import metapb_pb2 as metapb

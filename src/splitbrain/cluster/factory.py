@@ -16,7 +16,7 @@ from typing import Any
 from splitbrain.cluster.bugs import with_bugs
 from splitbrain.cluster.config import StoreConfig
 from splitbrain.cluster.messages import PdRaftBatch
-from splitbrain.cluster.messages.pd_errors import PdNotLeader
+from splitbrain.cluster.messages.pd_types import PdNotLeader
 from splitbrain.cluster.mvcc.service import Mvcc
 from splitbrain.cluster.pd.config import PdConfig
 from splitbrain.cluster.pd.node import PdNode

@@ -9,7 +9,8 @@ import pytest
 
 from splitbrain.cluster.client.backoff import Backoff, RetriesExhausted, RetryBudget
 from splitbrain.cluster.client.pd_client import PdClient, PdFailed
-from splitbrain.cluster.messages import pd, pd_errors
+from splitbrain.cluster.messages import pd
+from splitbrain.cluster.messages import pd_types as pd_errors
 from splitbrain.env.random import Random
 
 from .scripted import NODES, Scripted

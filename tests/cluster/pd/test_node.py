@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from splitbrain.cluster.messages import pd, pd_errors, pd_gc, pd_types
+from splitbrain.cluster.messages import pd, pd_gc, pd_types
+from splitbrain.cluster.messages import pd_types as pd_errors
 from tests.cluster.scenes import parse
 
 

@@ -8,9 +8,9 @@ import msgspec
 import pytest
 
 from splitbrain.cluster.messages.pd import ScatterRegion
-from splitbrain.cluster.messages.pd_errors import PdRegionNotFound
 from splitbrain.cluster.messages.pd_types import (
     DownPeer,
+    PdRegionNotFound,
     PeerChangeKind,
     StepChangePeers,
     StepTransferLeader,

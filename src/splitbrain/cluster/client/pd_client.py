@@ -29,8 +29,14 @@ from splitbrain.cluster.messages.pd import (
     Tso,
     WatchTopology,
 )
-from splitbrain.cluster.messages.pd_errors import PdBusy, PdNotLeader, PdUndetermined
-from splitbrain.cluster.messages.pd_types import PdRegion, StoreMeta, compose_ts
+from splitbrain.cluster.messages.pd_types import (
+    PdBusy,
+    PdNotLeader,
+    PdRegion,
+    PdUndetermined,
+    StoreMeta,
+    compose_ts,
+)
 from splitbrain.env import Caller, Pacer
 from splitbrain.errors import Definite
 

@@ -62,8 +62,7 @@ from splitbrain.cluster.client.region_cache import (
 )
 from splitbrain.cluster.messages import region_errors as errors
 from splitbrain.cluster.messages.context import ReplicaRead
-from splitbrain.cluster.messages.pd_errors import PdRegionNotFound
-from splitbrain.cluster.messages.pd_types import PdRegion, StoreMeta
+from splitbrain.cluster.messages.pd_types import PdRegion, PdRegionNotFound, StoreMeta
 from splitbrain.cluster.messages.region import Peer, PeerRole
 from splitbrain.cluster.messages.txn import Get
 from splitbrain.cluster.mvcc.codec import decode_key, encode_key

@@ -26,10 +26,10 @@ from typing import TypeAlias
 
 import msgspec
 
-from splitbrain.cluster.messages.pd_errors import PdError
 from splitbrain.cluster.messages.pd_gc import PdGcAnswer, PdGcRequest
 from splitbrain.cluster.messages.pd_stores import PdStoreAnswer, PdStoreRequest
 from splitbrain.cluster.messages.pd_types import (
+    PdError,
     PdMember,
     PdRegion,
     StoreMeta,

@@ -6,8 +6,7 @@ from typing import TypeAlias
 
 import msgspec
 
-from splitbrain.cluster.messages.pd_errors import PdError
-from splitbrain.cluster.messages.pd_types import GcBarrier
+from splitbrain.cluster.messages.pd_types import GcBarrier, PdError
 
 
 class GetGcSafePoint(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):

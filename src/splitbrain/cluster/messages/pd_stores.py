@@ -6,10 +6,10 @@ from typing import TypeAlias
 
 import msgspec
 
-from splitbrain.cluster.messages.pd_errors import PdError
 from splitbrain.cluster.messages.pd_types import (
     NO_EPOCH,
     DownPeer,
+    PdError,
     SplitIds,
     Step,
     StoreMeta,

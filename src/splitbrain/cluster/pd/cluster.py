@@ -18,14 +18,6 @@ from splitbrain.cluster.messages.pd import (
     WatchTopology,
     WatchTopologyReply,
 )
-from splitbrain.cluster.messages.pd_errors import (
-    PdError,
-    PdInvalid,
-    PdNotBootstrapped,
-    PdRegionNotFound,
-    PdStoreNotFound,
-    PdStoreTombstone,
-)
 from splitbrain.cluster.messages.pd_stores import (
     Bootstrap,
     PutStore,
@@ -36,7 +28,15 @@ from splitbrain.cluster.messages.pd_stores import (
     StoreHeartbeat,
     StoreHeartbeatReply,
 )
-from splitbrain.cluster.messages.pd_types import StoreState
+from splitbrain.cluster.messages.pd_types import (
+    PdError,
+    PdInvalid,
+    PdNotBootstrapped,
+    PdRegionNotFound,
+    PdStoreNotFound,
+    PdStoreTombstone,
+    StoreState,
+)
 from splitbrain.cluster.messages.region import PeerRole
 from splitbrain.cluster.pd import places
 from splitbrain.cluster.pd.checkers import check

@@ -13,7 +13,7 @@ from typing import Any, Protocol
 
 from splitbrain.cluster.failpoints import FailPoints
 from splitbrain.cluster.messages import PdRaftBatch, RaftMessage
-from splitbrain.cluster.messages.pd_errors import PdBusy, PdError, PdNotLeader
+from splitbrain.cluster.messages.pd_types import PdBusy, PdError, PdNotLeader
 from splitbrain.cluster.pd import invariants
 from splitbrain.cluster.pd.config import PdConfig
 from splitbrain.cluster.pd.state import Command, PdState, decode_command, encode_command

@@ -19,15 +19,17 @@ import msgspec
 
 from splitbrain.cluster.failpoints import PD_POINTS, FailPoints
 from splitbrain.cluster.messages import PdRaftBatch, pd, pd_stores
-from splitbrain.cluster.messages.pd_errors import (
+from splitbrain.cluster.messages.pd_types import (
     ClusterMismatch,
     PdBusy,
     PdError,
     PdInvalid,
+    PdMember,
     PdNotLeader,
     PdUndetermined,
+    SplitIds,
+    StoreState,
 )
-from splitbrain.cluster.messages.pd_types import PdMember, SplitIds, StoreState
 from splitbrain.cluster.pd import invariants, places
 from splitbrain.cluster.pd.cluster import Cluster
 from splitbrain.cluster.pd.config import PdConfig

@@ -16,8 +16,7 @@ from collections.abc import Callable
 
 from splitbrain.cluster.failpoints import FailPoints
 from splitbrain.cluster.messages.pd import TsoReply
-from splitbrain.cluster.messages.pd_errors import PdInvalid, PdNotLeader
-from splitbrain.cluster.messages.pd_types import MAX_LOGICAL
+from splitbrain.cluster.messages.pd_types import MAX_LOGICAL, PdInvalid, PdNotLeader
 from splitbrain.cluster.pd import invariants, places
 from splitbrain.cluster.pd.group import Group
 from splitbrain.cluster.pd.queries import Waiting

@@ -11,14 +11,15 @@ from itertools import islice
 from typing import Any, NamedTuple, get_args
 
 from splitbrain.cluster.messages import REPLY, pd, pd_gc
-from splitbrain.cluster.messages.pd_errors import (
+from splitbrain.cluster.messages.pd_types import (
+    GcBarrier,
     PdError,
     PdNotBootstrapped,
     PdRangeNotCovered,
     PdRegionNotFound,
     PdStoreNotFound,
+    StoreState,
 )
-from splitbrain.cluster.messages.pd_types import GcBarrier, StoreState
 from splitbrain.cluster.pd.cluster import Cluster
 from splitbrain.cluster.pd.regions import RegionInfo
 from splitbrain.env import Transport

@@ -20,14 +20,6 @@ from typing import Any, TypeAlias
 import msgspec
 
 from splitbrain.cluster.messages.pd import SetStoreState, SetStoreStateReply
-from splitbrain.cluster.messages.pd_errors import (
-    PdAlreadyBootstrapped,
-    PdError,
-    PdInvalid,
-    PdNotBootstrapped,
-    PdStoreNotFound,
-    PdStoreTombstone,
-)
 from splitbrain.cluster.messages.pd_gc import (
     UpdateGcSafePoint,
     UpdateGcSafePointReply,
@@ -40,7 +32,16 @@ from splitbrain.cluster.messages.pd_stores import (
     PutStore,
     PutStoreReply,
 )
-from splitbrain.cluster.messages.pd_types import StoreMeta, StoreState
+from splitbrain.cluster.messages.pd_types import (
+    PdAlreadyBootstrapped,
+    PdError,
+    PdInvalid,
+    PdNotBootstrapped,
+    PdStoreNotFound,
+    PdStoreTombstone,
+    StoreMeta,
+    StoreState,
+)
 from splitbrain.cluster.pd.regions import RegionInfo, RegionTree
 
 FIRST_ALLOCATED_ID = 1000

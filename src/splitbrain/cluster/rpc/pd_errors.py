@@ -18,7 +18,7 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.cluster.messages import pd_errors as e
+from splitbrain.cluster.messages import pd_types as e
 from splitbrain.cluster.rpc import pdpb_pb2 as pdpb
 from splitbrain.cluster.rpc.node_names import Names
 from splitbrain.cluster.rpc.protobuf_fields import Field

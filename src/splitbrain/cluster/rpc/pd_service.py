@@ -11,7 +11,7 @@ from typing import Any, NoReturn
 
 import grpc
 
-from splitbrain.cluster.messages.pd_errors import ClusterMismatch, PdError
+from splitbrain.cluster.messages.pd_types import ClusterMismatch, PdError
 from splitbrain.cluster.rpc.handlers import stream, unary
 from splitbrain.cluster.rpc.node_names import Names
 from splitbrain.cluster.rpc.pd_errors import DETAIL, encode_detail, status_of

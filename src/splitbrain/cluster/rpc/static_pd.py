@@ -12,8 +12,13 @@ from typing import Any
 
 from splitbrain.cluster.messages import pd
 from splitbrain.cluster.messages.context import REGION_ID
-from splitbrain.cluster.messages.pd_errors import PdRegionNotFound, PdStoreNotFound
-from splitbrain.cluster.messages.pd_types import PdMember, PdRegion, StoreMeta
+from splitbrain.cluster.messages.pd_types import (
+    PdMember,
+    PdRegion,
+    PdRegionNotFound,
+    PdStoreNotFound,
+    StoreMeta,
+)
 from splitbrain.cluster.messages.region import Peer, Region
 from splitbrain.cluster.rpc.node_names import Names
 
