@@ -21,11 +21,11 @@ from splitbrain.cluster.messages.pd import (
     GetAllStores,
     GetAllStoresReply,
     GetClusterInfo,
+    GetGcSafePoint,
     GetMembers,
     GetMembersReply,
     ScanRegions,
 )
-from splitbrain.cluster.messages.pd_gc import GetGcSafePoint
 from splitbrain.cluster.messages.raw import RawScan
 from splitbrain.cluster.messages.txn import Scan
 from splitbrain.cluster.mvcc.codec import TS_MAX, decode_key

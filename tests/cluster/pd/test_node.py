@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from splitbrain.cluster.messages import pd, pd_gc, pd_types
+from splitbrain.cluster.messages import pd, pd_types
+from splitbrain.cluster.messages import pd as pd_gc
 from splitbrain.cluster.messages import pd_types as pd_errors
 from tests.cluster.scenes import parse
 

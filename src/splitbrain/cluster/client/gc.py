@@ -32,7 +32,7 @@ from splitbrain.cluster.client.region_cache import RegionLocation
 from splitbrain.cluster.client.region_client import RegionClient
 from splitbrain.cluster.client.txn import TxnClient
 from splitbrain.cluster.messages.key_errors import Locked, LockInfo
-from splitbrain.cluster.messages.pd_gc import UpdateGcSafePoint, UpdateServiceGcSafePoint
+from splitbrain.cluster.messages.pd import UpdateGcSafePoint, UpdateServiceGcSafePoint
 from splitbrain.cluster.messages.pd_types import LOGICAL_BITS
 from splitbrain.cluster.messages.txn import ScanLock
 from splitbrain.errors import Definite, RequestError

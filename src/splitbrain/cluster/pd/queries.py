@@ -10,7 +10,8 @@ from __future__ import annotations
 from itertools import islice
 from typing import Any, NamedTuple, get_args
 
-from splitbrain.cluster.messages import REPLY, pd, pd_gc
+from splitbrain.cluster.messages import REPLY, pd
+from splitbrain.cluster.messages import pd as pd_gc
 from splitbrain.cluster.messages.pd_types import (
     GcBarrier,
     PdError,

@@ -19,8 +19,9 @@ from typing import Any, TypeAlias
 
 import msgspec
 
-from splitbrain.cluster.messages.pd import SetStoreState, SetStoreStateReply
-from splitbrain.cluster.messages.pd_gc import (
+from splitbrain.cluster.messages.pd import (
+    SetStoreState,
+    SetStoreStateReply,
     UpdateGcSafePoint,
     UpdateGcSafePointReply,
     UpdateServiceGcSafePoint,

@@ -19,7 +19,7 @@ from splitbrain.checkers.transactions.evidence import Part, WriteRecord
 from splitbrain.cluster.client.backoff import RetriesExhausted
 from splitbrain.cluster.client.gc import GarbageDriver, check_life
 from splitbrain.cluster.client.txn import TxnClient
-from splitbrain.cluster.messages.pd_gc import GetGcSafePoint
+from splitbrain.cluster.messages.pd import GetGcSafePoint
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.env.tasks import start_task
 from splitbrain.errors import Definite, RequestError
