@@ -12,7 +12,8 @@ import grpc
 import grpc.aio
 import pytest
 
-from splitbrain.cluster.messages import pd, pd_stores
+from splitbrain.cluster.messages import pd
+from splitbrain.cluster.messages import pd as pd_stores
 from splitbrain.cluster.messages.pd_types import (
     PdBusy,
     PdNotLeader,

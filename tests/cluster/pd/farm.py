@@ -10,7 +10,8 @@ from random import Random
 
 import msgspec
 
-from splitbrain.cluster.messages import pd_stores, pd_types
+from splitbrain.cluster.messages import pd as pd_stores
+from splitbrain.cluster.messages import pd_types
 from splitbrain.cluster.messages.pd import SetStoreState
 from splitbrain.cluster.messages.pd_types import PeerChangeKind, StoreState
 from splitbrain.cluster.messages.region import Epoch, Peer, PeerRole, Region

@@ -14,7 +14,8 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from splitbrain.cluster import messages as m
-from splitbrain.cluster.messages import key_errors, pd, pd_stores, pd_types, region_admin, txn
+from splitbrain.cluster.messages import key_errors, pd, pd_types, region_admin, txn
+from splitbrain.cluster.messages import pd as pd_stores
 from splitbrain.cluster.messages.context import ReplicaRead
 from splitbrain.cluster.messages.pd_types import ClusterMismatch, PdError, PdRegionNotFound
 from splitbrain.cluster.messages.raw import RawBatchRequest

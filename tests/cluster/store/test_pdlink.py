@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from splitbrain.cluster.messages import pd, pd_stores, txn
+from splitbrain.cluster.messages import pd, txn
+from splitbrain.cluster.messages import pd as pd_stores
 from splitbrain.cluster.messages.pd_types import StepSplit, StoreState
 
 from .world import call_pd, count_equal_replicas, get, leading_store, put, split

@@ -12,21 +12,19 @@ from functools import partial
 from typing import Any
 
 from splitbrain.cluster.messages.pd import (
-    ScatterRegion,
-    ScatterRegionReply,
-    SetStoreState,
-    WatchTopology,
-    WatchTopologyReply,
-)
-from splitbrain.cluster.messages.pd_stores import (
     Bootstrap,
     PutStore,
     RegionHeartbeat,
     RegionHeartbeatReply,
     ReportSplit,
     ReportSplitReply,
+    ScatterRegion,
+    ScatterRegionReply,
+    SetStoreState,
     StoreHeartbeat,
     StoreHeartbeatReply,
+    WatchTopology,
+    WatchTopologyReply,
 )
 from splitbrain.cluster.messages.pd_types import (
     PdError,

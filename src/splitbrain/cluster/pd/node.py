@@ -18,7 +18,8 @@ from typing import Any
 import msgspec
 
 from splitbrain.cluster.failpoints import PD_POINTS, FailPoints
-from splitbrain.cluster.messages import PdRaftBatch, pd, pd_stores
+from splitbrain.cluster.messages import PdRaftBatch, pd
+from splitbrain.cluster.messages import pd as pd_stores
 from splitbrain.cluster.messages.pd_types import (
     ClusterMismatch,
     PdBusy,

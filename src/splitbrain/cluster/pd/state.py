@@ -20,18 +20,16 @@ from typing import Any, TypeAlias
 import msgspec
 
 from splitbrain.cluster.messages.pd import (
+    Bootstrap,
+    BootstrapReply,
+    PutStore,
+    PutStoreReply,
     SetStoreState,
     SetStoreStateReply,
     UpdateGcSafePoint,
     UpdateGcSafePointReply,
     UpdateServiceGcSafePoint,
     UpdateServiceGcSafePointReply,
-)
-from splitbrain.cluster.messages.pd_stores import (
-    Bootstrap,
-    BootstrapReply,
-    PutStore,
-    PutStoreReply,
 )
 from splitbrain.cluster.messages.pd_types import (
     PdAlreadyBootstrapped,

@@ -16,8 +16,9 @@ from typing import Any
 import msgspec
 
 from splitbrain.cluster import messages as m
-from splitbrain.cluster.messages import pd, pd_stores, pd_types
+from splitbrain.cluster.messages import pd, pd_types
 from splitbrain.cluster.messages import pd as pd_gc
+from splitbrain.cluster.messages import pd as pd_stores
 from splitbrain.cluster.messages.region import Peer, Region
 from splitbrain.cluster.rpc import metapb_pb2 as metapb
 from splitbrain.cluster.rpc import pdpb_pb2 as pdpb

@@ -28,8 +28,9 @@ from typing import Any, NamedTuple
 
 from splitbrain.cluster import messages as m
 from splitbrain.cluster.config import StoreConfig
-from splitbrain.cluster.messages import pd, pd_stores, pd_types
+from splitbrain.cluster.messages import pd, pd_types
 from splitbrain.cluster.messages import pd as pd_gc
+from splitbrain.cluster.messages import pd as pd_stores
 from splitbrain.cluster.messages import pd_types as pd_errors
 from splitbrain.cluster.messages.region import Epoch, Region
 from splitbrain.cluster.messages.region import Peer as PeerMeta

@@ -6,7 +6,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from splitbrain.cluster.messages import pd_types
-from splitbrain.cluster.messages.pd_stores import PutStore
+from splitbrain.cluster.messages.pd import PutStore
 from splitbrain.cluster.messages.pd_types import StoreState as PdStoreState
 from splitbrain.cluster.pd.state import Change
 from splitbrain.systems.minitikv.reconcile.loop import state_after

@@ -17,11 +17,11 @@ from collections.abc import Callable
 
 import msgspec
 
-from splitbrain.cluster.messages.pd import SetStoreState
-from splitbrain.cluster.messages.pd_stores import (
+from splitbrain.cluster.messages.pd import (
     Bootstrap,
     PutStore,
     RegionHeartbeat,
+    SetStoreState,
     StoreHeartbeat,
 )
 from splitbrain.cluster.messages.pd_types import (
