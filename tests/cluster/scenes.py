@@ -28,9 +28,8 @@ import msgspec
 import pytest
 
 from splitbrain.cluster.messages import PdRequest, key_errors, region_errors, txn
-from splitbrain.cluster.messages.context import Context
 from splitbrain.cluster.messages.pd_types import StoreMeta
-from splitbrain.cluster.messages.region import Epoch, Peer, Region
+from splitbrain.cluster.messages.region import Context, Epoch, Peer, Region
 from splitbrain.cluster.mvcc.codec import TS_MAX
 
 MS = 1 << 18

@@ -13,8 +13,7 @@ from splitbrain.cluster.client.options import ClientOptions
 from splitbrain.cluster.client.outcome import Fate, judge
 from splitbrain.cluster.client.raw import RawClient, RawOptions, Route
 from splitbrain.cluster.client.region_client import RegionClient
-from splitbrain.cluster.messages.context import ReplicaRead
-from splitbrain.cluster.messages.region import Epoch, Region
+from splitbrain.cluster.messages.region import Epoch, Region, ReplicaRead
 from splitbrain.env.random import Random
 from splitbrain.errors import Definite, RequestError, Undetermined
 

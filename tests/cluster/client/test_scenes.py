@@ -20,8 +20,8 @@ from typing import Any
 import msgspec
 import pytest
 
-from splitbrain.cluster.messages.context import Context
 from splitbrain.cluster.messages.key_errors import LockInfo
+from splitbrain.cluster.messages.region import Context
 from splitbrain.errors import Definite
 from tests.cluster.scenes import check, parse, play, show
 

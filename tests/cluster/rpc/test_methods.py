@@ -16,10 +16,9 @@ from hypothesis import strategies as st
 from splitbrain.cluster import messages as m
 from splitbrain.cluster.messages import key_errors, pd, pd_types, region_admin, txn
 from splitbrain.cluster.messages import pd as pd_stores
-from splitbrain.cluster.messages.context import ReplicaRead
 from splitbrain.cluster.messages.pd_types import ClusterMismatch, PdError, PdRegionNotFound
 from splitbrain.cluster.messages.raw import RawBatchRequest
-from splitbrain.cluster.messages.region import Peer, Region
+from splitbrain.cluster.messages.region import Peer, Region, ReplicaRead
 from splitbrain.cluster.messages.safe_ts import StoreSafeTs
 from splitbrain.cluster.rpc import (
     deadlock_pb2,

@@ -12,8 +12,8 @@ import pytest
 
 from splitbrain.cluster import messages as m
 from splitbrain.cluster.messages import pd
-from splitbrain.cluster.messages.context import ReplicaRead
 from splitbrain.cluster.messages.pd_types import ClusterMismatch, PdBusy, PdMember, PdNotLeader
+from splitbrain.cluster.messages.region import ReplicaRead
 from splitbrain.cluster.rpc import pdpb_pb2 as pdpb
 from splitbrain.cluster.rpc.grpc_caller import GrpcCaller
 from splitbrain.cluster.rpc.minitikv_service import OWN_PATH

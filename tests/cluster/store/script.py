@@ -27,8 +27,7 @@ import msgspec
 
 from splitbrain.cluster import messages as m
 from splitbrain.cluster.messages import txn
-from splitbrain.cluster.messages.context import ReplicaRead
-from splitbrain.cluster.messages.region import Region
+from splitbrain.cluster.messages.region import Region, ReplicaRead
 from splitbrain.cluster.mvcc.codec import decode_key
 from tests.cluster.scenes import KINDS, parse
 

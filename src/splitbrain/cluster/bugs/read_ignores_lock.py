@@ -12,7 +12,7 @@ Probe: locks that were ignored.
 from __future__ import annotations
 
 from splitbrain.cluster.bugs.base import UNSTABLE_SNAPSHOT, Finding, MvccBug
-from splitbrain.cluster.messages.context import Context
+from splitbrain.cluster.messages.region import Context
 from splitbrain.cluster.mvcc.records import Lock
 
 

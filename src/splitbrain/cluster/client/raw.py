@@ -71,7 +71,7 @@ from splitbrain.cluster.messages import (
     RawPut,
     RawScan,
 )
-from splitbrain.cluster.messages.context import Context
+from splitbrain.cluster.messages.region import Context
 from splitbrain.env import Caller, Pacer
 from splitbrain.env.random import Stream
 from splitbrain.errors import Definite, RequestError, Undetermined

@@ -61,9 +61,8 @@ from splitbrain.cluster.client.region_cache import (
     RegionLocation,
 )
 from splitbrain.cluster.messages import region_errors as errors
-from splitbrain.cluster.messages.context import ReplicaRead
 from splitbrain.cluster.messages.pd_types import PdRegion, PdRegionNotFound, StoreMeta
-from splitbrain.cluster.messages.region import Peer, PeerRole
+from splitbrain.cluster.messages.region import Peer, PeerRole, ReplicaRead
 from splitbrain.cluster.messages.txn import Get
 from splitbrain.cluster.mvcc.codec import decode_key, encode_key
 from splitbrain.env import Caller, Pacer

@@ -34,8 +34,8 @@ from splitbrain.cluster.client.options import ReadFrom
 from splitbrain.cluster.client.region_cache import ABOVE_ALL_KEYS, RegionLocation, cut_scan
 from splitbrain.cluster.client.region_client import RegionClient, RegionMoved
 from splitbrain.cluster.client.resolver import Resolver
-from splitbrain.cluster.messages.context import Context, Isolation
 from splitbrain.cluster.messages.key_errors import Locked, LockInfo
+from splitbrain.cluster.messages.region import Context, Isolation
 from splitbrain.cluster.messages.txn import BatchGet, Get, Scan
 from splitbrain.errors import Definite
 

@@ -37,12 +37,6 @@ from typing import Any, TypeAlias, get_args
 
 import msgspec
 
-from splitbrain.cluster.messages.context import (
-    CONF_VERSION,
-    REGION_ID,
-    REGION_VERSION,
-    Context,
-)
 from splitbrain.cluster.messages.pd import (
     GetPrevRegion,
     GetRegionById,
@@ -90,6 +84,12 @@ from splitbrain.cluster.messages.raw import (
     RawRequest,
     RawScan,
     RawScanReply,
+)
+from splitbrain.cluster.messages.region import (
+    CONF_VERSION,
+    REGION_ID,
+    REGION_VERSION,
+    Context,
 )
 from splitbrain.cluster.messages.region_admin import RegionalAnswer, RegionalRequest
 from splitbrain.cluster.messages.region_errors import (

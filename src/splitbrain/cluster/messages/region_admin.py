@@ -6,8 +6,7 @@ from typing import TypeAlias
 
 import msgspec
 
-from splitbrain.cluster.messages.context import HERE, Context
-from splitbrain.cluster.messages.region import Region
+from splitbrain.cluster.messages.region import HERE, Context, Region
 from splitbrain.cluster.messages.region_errors import RegionError
 
 

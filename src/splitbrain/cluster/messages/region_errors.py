@@ -10,8 +10,7 @@ from typing import TypeAlias
 
 import msgspec
 
-from splitbrain.cluster.messages.context import CONF_VERSION, REGION_ID, REGION_VERSION
-from splitbrain.cluster.messages.region import Region
+from splitbrain.cluster.messages.region import CONF_VERSION, REGION_ID, REGION_VERSION, Region
 
 
 class NotLeader(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):

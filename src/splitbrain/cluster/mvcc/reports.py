@@ -7,8 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 
-from splitbrain.cluster.messages.context import Isolation, ReplicaRead
-from splitbrain.cluster.messages.region import Region
+from splitbrain.cluster.messages.region import Isolation, Region, ReplicaRead
 from splitbrain.cluster.messages.safe_ts import SafeTs
 from splitbrain.cluster.messages.txn import (
     BatchGet,

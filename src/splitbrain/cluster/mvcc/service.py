@@ -32,7 +32,6 @@ from typing import NamedTuple, TypeAlias
 import msgspec
 
 from splitbrain.cluster.messages import REPLY
-from splitbrain.cluster.messages.context import Context, Isolation, ReplicaRead
 from splitbrain.cluster.messages.key_errors import (
     Abort,
     AlreadyExist,
@@ -48,6 +47,7 @@ from splitbrain.cluster.messages.key_errors import (
     TxnNotFound,
     WriteConflict,
 )
+from splitbrain.cluster.messages.region import Context, Isolation, ReplicaRead
 from splitbrain.cluster.messages.txn import (
     Action,
     Assertion,

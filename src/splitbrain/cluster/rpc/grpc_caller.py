@@ -33,8 +33,8 @@ import msgspec
 
 from splitbrain.cluster import messages as m
 from splitbrain.cluster.messages import pd
-from splitbrain.cluster.messages.context import ReplicaRead
 from splitbrain.cluster.messages.pd import PdStoreRequest
+from splitbrain.cluster.messages.region import ReplicaRead
 from splitbrain.cluster.rpc import pd_methods, tikv_methods
 from splitbrain.cluster.rpc.minitikv_service import OWN_PATH
 from splitbrain.cluster.rpc.node_names import Names

@@ -11,7 +11,6 @@ from collections.abc import Callable
 from typing import Any
 
 from splitbrain.cluster.messages import pd
-from splitbrain.cluster.messages.context import REGION_ID
 from splitbrain.cluster.messages.pd_types import (
     PdMember,
     PdRegion,
@@ -19,7 +18,7 @@ from splitbrain.cluster.messages.pd_types import (
     PdStoreNotFound,
     StoreMeta,
 )
-from splitbrain.cluster.messages.region import Peer, Region
+from splitbrain.cluster.messages.region import REGION_ID, Peer, Region
 from splitbrain.cluster.rpc.node_names import Names
 
 

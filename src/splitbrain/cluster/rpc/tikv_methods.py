@@ -27,8 +27,7 @@ from typing import Any
 
 from splitbrain.cluster import messages as m
 from splitbrain.cluster.messages import region_admin, txn
-from splitbrain.cluster.messages.context import Isolation, ReplicaRead
-from splitbrain.cluster.messages.region import Region
+from splitbrain.cluster.messages.region import Isolation, Region, ReplicaRead
 from splitbrain.cluster.messages.safe_ts import StoreSafeTs
 from splitbrain.cluster.rpc import errorpb_pb2 as errorpb
 from splitbrain.cluster.rpc import kvrpcpb_pb2 as kvrpcpb

@@ -40,8 +40,7 @@ from typing import Any, cast
 import msgspec
 
 from splitbrain.cluster import messages as m
-from splitbrain.cluster.messages.context import ReplicaRead
-from splitbrain.cluster.messages.region import Epoch, Region
+from splitbrain.cluster.messages.region import Epoch, Region, ReplicaRead
 from splitbrain.cluster.messages.region_admin import RegionalRequest
 from splitbrain.cluster.mvcc.reports import note_dropped, note_writes
 from splitbrain.cluster.raft.core import Raft

@@ -47,8 +47,8 @@ from collections.abc import Iterable
 from functools import partial
 
 from splitbrain.cluster import messages as m
-from splitbrain.cluster.messages.context import ReplicaRead
 from splitbrain.cluster.messages.key_errors import Locked
+from splitbrain.cluster.messages.region import ReplicaRead
 from splitbrain.cluster.messages.safe_ts import SafeTs
 from splitbrain.cluster.messages.txn import BatchGet, Get, ListRecords, Scan, TxnAnswer
 from splitbrain.cluster.mvcc.concurrency_manager import safe_ts

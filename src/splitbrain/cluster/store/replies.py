@@ -6,13 +6,13 @@ from typing import Any, TypeAlias, get_args
 
 from splitbrain.cluster import messages as m
 from splitbrain.cluster.messages import raw, region_admin, txn
-from splitbrain.cluster.messages.context import ReplicaRead
 from splitbrain.cluster.messages.raw import (
     RawAnswer,
     RawBatchAnswer,
     RawBatchRequest,
     RawRequest,
 )
+from splitbrain.cluster.messages.region import ReplicaRead
 from splitbrain.cluster.messages.region_admin import RegionalAnswer, RegionalRequest
 from splitbrain.cluster.messages.txn import TxnAnswer, TxnRequest
 from splitbrain.cluster.mvcc.service import READS
