@@ -27,7 +27,8 @@ from typing import Any, get_args, get_origin, get_type_hints
 import msgspec
 import pytest
 
-from splitbrain.cluster.messages import PdRequest, key_errors, region_errors, txn
+from splitbrain.cluster.messages import PdRequest, key_errors, txn
+from splitbrain.cluster.messages import region as region_errors
 from splitbrain.cluster.messages.pd_types import StoreMeta
 from splitbrain.cluster.messages.region import Context, Epoch, Peer, Region
 from splitbrain.cluster.mvcc.codec import TS_MAX

@@ -23,7 +23,7 @@ from splitbrain.cluster.client.raw import RawClient, RawOptions
 from splitbrain.cluster.client.region_client import RegionClient
 from splitbrain.cluster.client.txn import TxnClient
 from splitbrain.cluster.messages import pd
-from splitbrain.cluster.messages.region_errors import ServerIsBusy
+from splitbrain.cluster.messages.region import ServerIsBusy
 from splitbrain.cluster.messages.txn import Get, GetReply
 from splitbrain.cluster.rpc.grpc_caller import GrpcCaller
 from splitbrain.cluster.rpc.handlers import service

@@ -19,8 +19,7 @@ from splitbrain.cluster.client.backoff import (
 from splitbrain.cluster.client.options import TxnOptions
 from splitbrain.cluster.client.region_cache import RegionCache, RegionLocation
 from splitbrain.cluster.messages.pd_types import StoreMeta
-from splitbrain.cluster.messages.region import Epoch, Peer, Region
-from splitbrain.cluster.messages.region_errors import StoreNotMatch
+from splitbrain.cluster.messages.region import Epoch, Peer, Region, StoreNotMatch
 from splitbrain.env.random import Random
 from splitbrain.errors import RequestError
 

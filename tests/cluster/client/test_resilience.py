@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from splitbrain.cluster.client.backoff import BACKOFF_KINDS, RETRIES, Backoff, RetriesExhausted
 from splitbrain.cluster.client.balancer import Balancer
 from splitbrain.cluster.client.breaker import Breaker, Trip
-from splitbrain.cluster.messages.region_errors import ServerIsBusy
+from splitbrain.cluster.messages.region import ServerIsBusy
 from splitbrain.cluster.messages.txn import Get, GetReply
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.env.random import Random

@@ -37,7 +37,7 @@ from typing import Any, get_args
 import msgspec
 
 from splitbrain.cluster.messages import raw, txn
-from splitbrain.cluster.messages import region_errors as errors
+from splitbrain.cluster.messages import region as errors
 
 REPLIES: dict[type, type] = {
     request: reply

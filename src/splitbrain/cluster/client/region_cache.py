@@ -28,11 +28,12 @@ from sortedcontainers import SortedDict
 
 from splitbrain.cluster.messages.pd_types import StoreMeta
 from splitbrain.cluster.messages.raw import RawScan
-from splitbrain.cluster.messages.region import Peer, Region
-from splitbrain.cluster.messages.region_errors import (
+from splitbrain.cluster.messages.region import (
     EpochNotMatch,
     KeyNotInRegion,
+    Peer,
     PeerNotMatch,
+    Region,
     RegionNotFound,
     StoreNotMatch,
 )

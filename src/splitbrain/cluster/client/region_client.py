@@ -60,7 +60,7 @@ from splitbrain.cluster.client.region_cache import (
     RegionCache,
     RegionLocation,
 )
-from splitbrain.cluster.messages import region_errors as errors
+from splitbrain.cluster.messages import region as errors
 from splitbrain.cluster.messages.pd_types import PdRegion, PdRegionNotFound, StoreMeta
 from splitbrain.cluster.messages.region import Peer, PeerRole, ReplicaRead
 from splitbrain.cluster.messages.txn import Get

@@ -90,9 +90,6 @@ from splitbrain.cluster.messages.region import (
     REGION_ID,
     REGION_VERSION,
     Context,
-)
-from splitbrain.cluster.messages.region_admin import RegionalAnswer, RegionalRequest
-from splitbrain.cluster.messages.region_errors import (
     DataIsNotReady,
     EntryTooLarge,
     EpochNotMatch,
@@ -112,6 +109,7 @@ from splitbrain.cluster.messages.region_errors import (
     StoreNotMatch,
     UndeterminedResult,
 )
+from splitbrain.cluster.messages.region_admin import RegionalAnswer, RegionalRequest
 from splitbrain.cluster.messages.safe_ts import SafeTsBatch, StoreSafeTs, StoreSafeTsReply
 from splitbrain.cluster.messages.txn import TxnAnswer, TxnRequest
 from splitbrain.cluster.raft.types import Message as RaftMessage

@@ -6,8 +6,7 @@ import msgspec
 
 from splitbrain.cluster.messages.key_errors import Deadlock, Locked, WaitForEntry
 from splitbrain.cluster.messages.raw import RawBatchRequest, RawRequest
-from splitbrain.cluster.messages.region import Epoch, Region
-from splitbrain.cluster.messages.region_errors import RegionError
+from splitbrain.cluster.messages.region import Epoch, Region, RegionError
 from splitbrain.cluster.messages.txn import TxnRequest
 from splitbrain.cluster.raft.types import Message as RaftMessage
 

@@ -6,8 +6,7 @@ from typing import TypeAlias
 
 import msgspec
 
-from splitbrain.cluster.messages.region import HERE, Context
-from splitbrain.cluster.messages.region_errors import RegionError
+from splitbrain.cluster.messages.region import HERE, Context, RegionError
 
 
 class RawGet(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):

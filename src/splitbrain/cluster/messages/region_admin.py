@@ -6,8 +6,7 @@ from typing import TypeAlias
 
 import msgspec
 
-from splitbrain.cluster.messages.region import HERE, Context, Region
-from splitbrain.cluster.messages.region_errors import RegionError
+from splitbrain.cluster.messages.region import HERE, Context, Region, RegionError
 
 
 class SplitRegion(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):

@@ -30,8 +30,7 @@ from typing import TypeAlias
 import msgspec
 
 from splitbrain.cluster.messages.key_errors import LockInfo, TxnError
-from splitbrain.cluster.messages.region import HERE, Context
-from splitbrain.cluster.messages.region_errors import RegionError
+from splitbrain.cluster.messages.region import HERE, Context, RegionError
 
 # -- what is done to keys --------------------------------------------------------------------------
 
