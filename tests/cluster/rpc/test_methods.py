@@ -14,8 +14,9 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from splitbrain.cluster import messages as m
-from splitbrain.cluster.messages import key_errors, pd, pd_types, region_admin, txn
+from splitbrain.cluster.messages import key_errors, pd, pd_types, txn
 from splitbrain.cluster.messages import pd as pd_stores
+from splitbrain.cluster.messages import region as region_admin
 from splitbrain.cluster.messages.pd_types import ClusterMismatch, PdError, PdRegionNotFound
 from splitbrain.cluster.messages.raw import RawBatchRequest
 from splitbrain.cluster.messages.region import Peer, Region, ReplicaRead

@@ -9,7 +9,8 @@ import msgspec
 import pytest
 
 from splitbrain.cluster import messages as m
-from splitbrain.cluster.messages import region_admin, txn
+from splitbrain.cluster.messages import region as region_admin
+from splitbrain.cluster.messages import txn
 from splitbrain.cluster.messages.txn import Mutation, MutationKind
 from splitbrain.cluster.store.replies import ALL_READS, RAW_REQUESTS, REPLY, size_of
 

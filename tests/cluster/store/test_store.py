@@ -7,7 +7,7 @@ import errno
 import pytest
 
 from splitbrain.cluster import messages as m
-from splitbrain.cluster.messages.region_admin import (
+from splitbrain.cluster.messages.region import (
     SplitRegion,
     UnsafeDestroyRange,
     UnsafeDestroyRangeReply,

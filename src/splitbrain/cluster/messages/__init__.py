@@ -101,6 +101,8 @@ from splitbrain.cluster.messages.region import (
     PeerNotMatch,
     ProposalInMergingMode,
     ReadIndexNotReady,
+    RegionalAnswer,
+    RegionalRequest,
     RegionError,
     RegionNotFound,
     RegionNotInitialized,
@@ -109,7 +111,6 @@ from splitbrain.cluster.messages.region import (
     StoreNotMatch,
     UndeterminedResult,
 )
-from splitbrain.cluster.messages.region_admin import RegionalAnswer, RegionalRequest
 from splitbrain.cluster.messages.safe_ts import SafeTsBatch, StoreSafeTs, StoreSafeTsReply
 from splitbrain.cluster.messages.txn import TxnAnswer, TxnRequest
 from splitbrain.cluster.raft.types import Message as RaftMessage

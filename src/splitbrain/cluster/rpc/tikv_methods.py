@@ -26,7 +26,8 @@ from functools import lru_cache
 from typing import Any
 
 from splitbrain.cluster import messages as m
-from splitbrain.cluster.messages import region_admin, txn
+from splitbrain.cluster.messages import region as region_admin
+from splitbrain.cluster.messages import txn
 from splitbrain.cluster.messages.region import Isolation, Region, ReplicaRead
 from splitbrain.cluster.messages.safe_ts import StoreSafeTs
 from splitbrain.cluster.rpc import errorpb_pb2 as errorpb

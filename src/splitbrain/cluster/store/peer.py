@@ -40,8 +40,7 @@ from typing import Any, cast
 import msgspec
 
 from splitbrain.cluster import messages as m
-from splitbrain.cluster.messages.region import Epoch, Region, ReplicaRead
-from splitbrain.cluster.messages.region_admin import RegionalRequest
+from splitbrain.cluster.messages.region import Epoch, Region, RegionalRequest, ReplicaRead
 from splitbrain.cluster.mvcc.reports import note_dropped, note_writes
 from splitbrain.cluster.raft.core import Raft
 from splitbrain.cluster.raft.invariants import PROMISES, Member

@@ -5,15 +5,15 @@ from __future__ import annotations
 from typing import Any, TypeAlias, get_args
 
 from splitbrain.cluster import messages as m
-from splitbrain.cluster.messages import raw, region_admin, txn
+from splitbrain.cluster.messages import raw, txn
+from splitbrain.cluster.messages import region as region_admin
 from splitbrain.cluster.messages.raw import (
     RawAnswer,
     RawBatchAnswer,
     RawBatchRequest,
     RawRequest,
 )
-from splitbrain.cluster.messages.region import ReplicaRead
-from splitbrain.cluster.messages.region_admin import RegionalAnswer, RegionalRequest
+from splitbrain.cluster.messages.region import RegionalAnswer, RegionalRequest, ReplicaRead
 from splitbrain.cluster.messages.txn import TxnAnswer, TxnRequest
 from splitbrain.cluster.mvcc.service import READS
 from splitbrain.cluster.storage.columns import Column, Columns
