@@ -20,7 +20,7 @@ from splitbrain.cluster.messages import region as region_admin
 from splitbrain.cluster.messages.pd_types import ClusterMismatch, PdError, PdRegionNotFound
 from splitbrain.cluster.messages.raw import RawBatchRequest
 from splitbrain.cluster.messages.region import Peer, Region, ReplicaRead
-from splitbrain.cluster.messages.safe_ts import StoreSafeTs
+from splitbrain.cluster.messages.txn import StoreSafeTs
 from splitbrain.cluster.rpc import (
     deadlock_pb2,
     errorpb_pb2,

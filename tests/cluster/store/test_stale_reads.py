@@ -13,7 +13,7 @@ from splitbrain.cluster import messages as m
 from splitbrain.cluster.messages import txn
 from splitbrain.cluster.messages.pd_types import SplitIds
 from splitbrain.cluster.messages.region import ReplicaRead
-from splitbrain.cluster.messages.safe_ts import SafeTs, SafeTsBatch, StoreSafeTs
+from splitbrain.cluster.messages.txn import SafeTs, SafeTsBatch, StoreSafeTs
 from splitbrain.cluster.mvcc.codec import encode_key
 from splitbrain.cluster.mvcc.concurrency_manager import safe_ts as mvcc_safe_ts
 from splitbrain.cluster.raft.types import Role

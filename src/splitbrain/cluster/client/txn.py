@@ -53,8 +53,13 @@ from splitbrain.cluster.client.snapshot import ScannedRange, Snapshot
 from splitbrain.cluster.client.txn_state import Facts, Hook, TxnState, refusal
 from splitbrain.cluster.messages.key_errors import Locked, LockInfo, WriteConflict
 from splitbrain.cluster.messages.pd import GetGcSafePoint
-from splitbrain.cluster.messages.safe_ts import StoreSafeTs, StoreSafeTsReply
-from splitbrain.cluster.messages.txn import Mutation, MutationKind, PessimisticLock
+from splitbrain.cluster.messages.txn import (
+    Mutation,
+    MutationKind,
+    PessimisticLock,
+    StoreSafeTs,
+    StoreSafeTsReply,
+)
 from splitbrain.cluster.mvcc.reports import note_outcome, note_version
 from splitbrain.env import Caller, Pacer
 from splitbrain.env.random import Stream

@@ -111,8 +111,13 @@ from splitbrain.cluster.messages.region import (
     StoreNotMatch,
     UndeterminedResult,
 )
-from splitbrain.cluster.messages.safe_ts import SafeTsBatch, StoreSafeTs, StoreSafeTsReply
-from splitbrain.cluster.messages.txn import TxnAnswer, TxnRequest
+from splitbrain.cluster.messages.txn import (
+    SafeTsBatch,
+    StoreSafeTs,
+    StoreSafeTsReply,
+    TxnAnswer,
+    TxnRequest,
+)
 from splitbrain.cluster.raft.types import Message as RaftMessage
 
 Request: TypeAlias = RawRequest

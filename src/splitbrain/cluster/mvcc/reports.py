@@ -8,7 +8,6 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 
 from splitbrain.cluster.messages.region import Isolation, Region, ReplicaRead
-from splitbrain.cluster.messages.safe_ts import SafeTs
 from splitbrain.cluster.messages.txn import (
     BatchGet,
     CheckSecondaryLocks,
@@ -18,6 +17,7 @@ from splitbrain.cluster.messages.txn import (
     Cleanup,
     Get,
     ResolveLock,
+    SafeTs,
     Scan,
 )
 from splitbrain.cluster.mvcc.codec import TS_MAX, encode_key

@@ -29,7 +29,7 @@ from splitbrain.cluster import messages as m
 from splitbrain.cluster.messages import region as region_admin
 from splitbrain.cluster.messages import txn
 from splitbrain.cluster.messages.region import Isolation, Region, ReplicaRead
-from splitbrain.cluster.messages.safe_ts import StoreSafeTs
+from splitbrain.cluster.messages.txn import StoreSafeTs
 from splitbrain.cluster.rpc import errorpb_pb2 as errorpb
 from splitbrain.cluster.rpc import kvrpcpb_pb2 as kvrpcpb
 from splitbrain.cluster.rpc import metapb_pb2 as metapb

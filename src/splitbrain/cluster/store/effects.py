@@ -21,7 +21,7 @@ import msgspec
 from splitbrain.cluster.messages import RegionError, RegionMessage
 from splitbrain.cluster.messages.key_errors import Deadlock, WaitForEntry
 from splitbrain.cluster.messages.region import RegionalRequest
-from splitbrain.cluster.messages.safe_ts import SafeTs
+from splitbrain.cluster.messages.txn import SafeTs
 from splitbrain.cluster.raft.types import Entry, Ready, Snapshot
 from splitbrain.cluster.storage.logfile import Done
 from splitbrain.cluster.store.regions import RegionSnapshot

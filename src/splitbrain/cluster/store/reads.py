@@ -49,8 +49,7 @@ from functools import partial
 from splitbrain.cluster import messages as m
 from splitbrain.cluster.messages.key_errors import Locked
 from splitbrain.cluster.messages.region import ReplicaRead
-from splitbrain.cluster.messages.safe_ts import SafeTs
-from splitbrain.cluster.messages.txn import BatchGet, Get, ListRecords, Scan, TxnAnswer
+from splitbrain.cluster.messages.txn import BatchGet, Get, ListRecords, SafeTs, Scan, TxnAnswer
 from splitbrain.cluster.mvcc.concurrency_manager import safe_ts
 from splitbrain.cluster.mvcc.list_records import listing
 from splitbrain.cluster.mvcc.reports import note_read, note_safe_ts

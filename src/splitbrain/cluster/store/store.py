@@ -40,7 +40,7 @@ import msgspec
 from splitbrain.cluster import messages as m
 from splitbrain.cluster.config import StoreConfig
 from splitbrain.cluster.messages import region as region_admin
-from splitbrain.cluster.messages import safe_ts
+from splitbrain.cluster.messages import txn as safe_ts
 from splitbrain.cluster.messages.region import Region
 from splitbrain.cluster.mvcc.codec import encode_key
 from splitbrain.cluster.mvcc.service import Mvcc
