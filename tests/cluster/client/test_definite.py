@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 
 from splitbrain.cluster import messages as m
 from splitbrain.cluster.bugs import with_bugs
-from splitbrain.cluster.client.breaker import Trip
+from splitbrain.cluster.client.balancer import Trip
 from splitbrain.cluster.client.commit import Committer
 from splitbrain.cluster.client.options import ClientOptions, CommitPath, TxnOptions
 from splitbrain.cluster.client.raw import RawClient, RawOptions

@@ -17,7 +17,7 @@ import grpc.aio
 import pytest
 
 from splitbrain.cluster.client.backoff import Policy
-from splitbrain.cluster.client.breaker import Trip
+from splitbrain.cluster.client.balancer import Trip
 from splitbrain.cluster.client.options import ClientOptions, TxnOptions
 from splitbrain.cluster.client.raw import RawClient, RawOptions
 from splitbrain.cluster.client.region_client import RegionClient

@@ -9,7 +9,7 @@ import pytest
 
 from splitbrain.cluster import messages as m
 from splitbrain.cluster.client.backoff import RetriesExhausted
-from splitbrain.cluster.client.breaker import Trip
+from splitbrain.cluster.client.balancer import Trip
 from splitbrain.cluster.client.region_client import Delivery
 from splitbrain.cluster.messages.pd import GetRegion
 from splitbrain.cluster.messages.region import Epoch, Peer, Region

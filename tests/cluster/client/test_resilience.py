@@ -7,8 +7,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from splitbrain.cluster.client.backoff import BACKOFF_KINDS, RETRIES, Backoff, RetriesExhausted
-from splitbrain.cluster.client.balancer import Balancer
-from splitbrain.cluster.client.breaker import Breaker, Trip
+from splitbrain.cluster.client.balancer import Balancer, Breaker, Trip
 from splitbrain.cluster.messages.region import ServerIsBusy
 from splitbrain.cluster.messages.txn import Get, GetReply
 from splitbrain.contracts.spec import TestSpec

@@ -8,8 +8,7 @@ from typing import Literal, get_args
 import msgspec
 
 from splitbrain.cluster.client.backoff import Policy
-from splitbrain.cluster.client.balancer import BalancingStrategy
-from splitbrain.cluster.client.breaker import Trip
+from splitbrain.cluster.client.balancer import BalancingStrategy, Trip
 from splitbrain.errors import RequestError
 
 ReadFrom = Literal["leader", "follower", "closest", "stale", "eventual"]

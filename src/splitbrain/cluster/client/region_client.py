@@ -50,8 +50,7 @@ from splitbrain.cluster.client.backoff import (
     RetryBudget,
     retry,
 )
-from splitbrain.cluster.client.balancer import Balancer
-from splitbrain.cluster.client.breaker import Breaker
+from splitbrain.cluster.client.balancer import Balancer, Breaker
 from splitbrain.cluster.client.options import ClientOptions, ReadFrom
 from splitbrain.cluster.client.outcome import Fate, Outcome, judge, region_error
 from splitbrain.cluster.client.pd_client import PdClient, PdFailed

@@ -12,8 +12,7 @@ from typing import Any, Literal, get_type_hints
 import msgspec
 
 from splitbrain.cluster.client.backoff import RETRIES, Policy
-from splitbrain.cluster.client.balancer import BalancingStrategy
-from splitbrain.cluster.client.breaker import Trip
+from splitbrain.cluster.client.balancer import BalancingStrategy, Trip
 from splitbrain.cluster.client.options import SAFE_WINDOW_MS
 from splitbrain.cluster.config import StoreConfig, knobs_of, numbers_by_node
 from splitbrain.cluster.pd.config import PdConfig
