@@ -7,7 +7,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from splitbrain.cluster.client.failpoints import STEPS as ALL_STEPS
+from splitbrain.cluster.client.txn_state import STEPS as ALL_STEPS
 from splitbrain.contracts.spec import ScheduledFault, TestSpec
 from splitbrain.errors import Unsupported
 from splitbrain.history.history import History

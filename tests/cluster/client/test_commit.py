@@ -6,8 +6,7 @@ import asyncio
 
 import pytest
 
-from splitbrain.cluster.client.failpoints import Dropped
-from splitbrain.cluster.client.txn_state import TxnState
+from splitbrain.cluster.client.txn_state import Dropped, TxnState
 
 from .scripted import Stores, commit
 

@@ -9,11 +9,10 @@ from typing import Any
 import pytest
 
 from splitbrain.cluster.bugs.gc_before_resolve import GcBeforeResolve
-from splitbrain.cluster.client.failpoints import Dropped
 from splitbrain.cluster.client.gc import GarbageDriver, Holder
 from splitbrain.cluster.client.options import TxnOptions
 from splitbrain.cluster.client.txn import TxnClient
-from splitbrain.cluster.client.txn_state import TxnState
+from splitbrain.cluster.client.txn_state import Dropped, TxnState
 from splitbrain.errors import Definite, RequestError, Undetermined
 
 from .scripted import Scripted, client

@@ -8,9 +8,9 @@ from typing import Any, get_args
 import msgspec
 import pytest
 
-from splitbrain.cluster.client.failpoints import Dropped, Step
 from splitbrain.cluster.client.options import TxnOptions
 from splitbrain.cluster.client.txn import Transaction, TxnClient
+from splitbrain.cluster.client.txn_state import Dropped, Step
 from splitbrain.errors import Definite, Undetermined
 
 from .simulated import Cluster, on_cluster

@@ -10,10 +10,10 @@ from typing import Any, get_args
 
 import pytest
 
-from splitbrain.cluster.client.failpoints import Dropped
 from splitbrain.cluster.client.options import CommitPath, TxnIsolation, TxnOptions
 from splitbrain.cluster.client.snapshot import ScannedRange
 from splitbrain.cluster.client.txn import Transaction, TxnClient
+from splitbrain.cluster.client.txn_state import Dropped
 from splitbrain.errors import Definite, RequestError
 from splitbrain.systems.minitikv.gauges import conflict_gauges
 

@@ -16,7 +16,7 @@ import contextlib
 from splitbrain.cluster.bugs.base import CountedBug, Finding
 from splitbrain.cluster.client.backoff import RetryBudget
 from splitbrain.cluster.client.commit import Committer
-from splitbrain.cluster.client.failpoints import Dropped
+from splitbrain.cluster.client.txn_state import Dropped
 
 
 class AckBeforePrimary(CountedBug, Committer):

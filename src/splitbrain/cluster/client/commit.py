@@ -39,12 +39,11 @@ import msgspec
 
 from splitbrain.cluster.client import places
 from splitbrain.cluster.client.backoff import RetryBudget
-from splitbrain.cluster.client.failpoints import Dropped
 from splitbrain.cluster.client.region_cache import RegionLocation
 from splitbrain.cluster.client.region_client import Delivery, RegionClient
 from splitbrain.cluster.client.resolver import Resolver
 from splitbrain.cluster.client.snapshot import Snapshot
-from splitbrain.cluster.client.txn_state import TxnState, refusal
+from splitbrain.cluster.client.txn_state import Dropped, TxnState, refusal
 from splitbrain.cluster.messages.key_errors import (
     AlreadyExist,
     CommitTsExpired,

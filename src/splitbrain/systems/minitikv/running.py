@@ -15,7 +15,6 @@ from splitbrain.checkers.transactions.evidence import Part
 from splitbrain.cluster.bugs import with_bugs
 from splitbrain.cluster.client.backoff import RetriesExhausted
 from splitbrain.cluster.client.commit import Committer
-from splitbrain.cluster.client.failpoints import ClientFailpoints, StepFault
 from splitbrain.cluster.client.gc import GarbageDriver, Holder
 from splitbrain.cluster.client.group_commit import Coordinator
 from splitbrain.cluster.client.options import ClientOptions
@@ -23,6 +22,7 @@ from splitbrain.cluster.client.raw import RawClient, RawOptions
 from splitbrain.cluster.client.resolver import Resolver
 from splitbrain.cluster.client.snapshot import Snapshot
 from splitbrain.cluster.client.txn import TxnClient
+from splitbrain.cluster.client.txn_state import ClientFailpoints, StepFault
 from splitbrain.cluster.config import StoreConfig
 from splitbrain.cluster.factory import build_node
 from splitbrain.cluster.messages.pd import AllocId
