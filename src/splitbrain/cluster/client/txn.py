@@ -43,14 +43,20 @@ from typing import TypeVar
 from splitbrain.cluster.client import places
 from splitbrain.cluster.client.backoff import RetriesExhausted, RetryBudget
 from splitbrain.cluster.client.commit import Committer
-from splitbrain.cluster.client.conflict_stats import RETRYABLE, ConflictStats
 from splitbrain.cluster.client.group_commit import Coordinator
 from splitbrain.cluster.client.options import ClientOptions, TxnOptions
 from splitbrain.cluster.client.region_cache import RegionLocation
 from splitbrain.cluster.client.region_client import RegionClient
 from splitbrain.cluster.client.resolver import Resolver
 from splitbrain.cluster.client.snapshot import ScannedRange, Snapshot
-from splitbrain.cluster.client.txn_state import Facts, Hook, TxnState, refusal
+from splitbrain.cluster.client.txn_state import (
+    RETRYABLE,
+    ConflictStats,
+    Facts,
+    Hook,
+    TxnState,
+    refusal,
+)
 from splitbrain.cluster.messages.key_errors import Locked, LockInfo, WriteConflict
 from splitbrain.cluster.messages.pd import GetGcSafePoint
 from splitbrain.cluster.messages.txn import (

@@ -14,8 +14,8 @@ from typing import Final, TypeVar
 from msgspec.structs import replace
 
 from splitbrain.cluster import Client, TxnOptions
-from splitbrain.cluster.client.conflict_stats import RETRYABLE
 from splitbrain.cluster.client.txn import Transaction
+from splitbrain.cluster.client.txn_state import RETRYABLE
 from splitbrain.cluster.frontends.tables import Table, Tables
 from splitbrain.errors import Definite
 
