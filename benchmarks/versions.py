@@ -11,9 +11,14 @@ import time
 from collections.abc import Sequence
 
 from splitbrain.cluster.messages.txn import Get, Scan
-from splitbrain.cluster.mvcc.codec import encode_key, versioned
+from splitbrain.cluster.mvcc.codec import (
+    WriteKind,
+    WriteRecord,
+    encode_key,
+    encode_record,
+    versioned,
+)
 from splitbrain.cluster.mvcc.concurrency_manager import ConcurrencyManager
-from splitbrain.cluster.mvcc.records import WriteKind, WriteRecord, encode_record
 from splitbrain.cluster.mvcc.service import Mvcc
 from splitbrain.cluster.storage.columns import Column, Columns
 

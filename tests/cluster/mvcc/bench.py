@@ -16,10 +16,16 @@ from collections.abc import Iterator
 from typing import Any
 
 from splitbrain.cluster.messages import txn
-from splitbrain.cluster.mvcc.codec import decode_key, encode_key, split_version, versioned
+from splitbrain.cluster.mvcc.codec import (
+    decode_key,
+    decode_lock,
+    decode_record,
+    encode_key,
+    split_version,
+    versioned,
+)
 from splitbrain.cluster.mvcc.concurrency_manager import ConcurrencyManager
 from splitbrain.cluster.mvcc.decision import Decision
-from splitbrain.cluster.mvcc.records import decode_lock, decode_record
 from splitbrain.cluster.mvcc.service import READS, Mvcc
 from splitbrain.cluster.mvcc.view import View
 from splitbrain.cluster.storage.columns import Column, Columns, Write

@@ -7,7 +7,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from splitbrain.cluster.messages.key_errors import LockKind
-from splitbrain.cluster.mvcc import codec, records
+from splitbrain.cluster.mvcc import codec
+from splitbrain.cluster.mvcc import codec as records
 
 KEYS = st.binary(max_size=20) | st.text("\0\1\xff", max_size=20).map(
     lambda s: s.encode("latin1")

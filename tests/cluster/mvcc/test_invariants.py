@@ -9,15 +9,16 @@ from splitbrain.cluster.messages.txn import (
     CheckSecondaryLocksReply,
     ResolveLock,
 )
-from splitbrain.cluster.mvcc.codec import encode_key, versioned
-from splitbrain.cluster.mvcc.invariants import Database
-from splitbrain.cluster.mvcc.records import (
+from splitbrain.cluster.mvcc.codec import (
     Lock,
     WriteKind,
     WriteRecord,
+    encode_key,
     encode_lock,
     encode_record,
+    versioned,
 )
+from splitbrain.cluster.mvcc.invariants import Database
 from splitbrain.cluster.storage.columns import Column
 from splitbrain.env.places import Visits, watch
 

@@ -7,8 +7,13 @@ import pytest
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.compose import result_problems
 from splitbrain.cluster import messages as m
-from splitbrain.cluster.mvcc.codec import encode_key, versioned
-from splitbrain.cluster.mvcc.records import WriteKind, WriteRecord, encode_record
+from splitbrain.cluster.mvcc.codec import (
+    WriteKind,
+    WriteRecord,
+    encode_key,
+    encode_record,
+    versioned,
+)
 from splitbrain.cluster.storage.columns import Column
 from splitbrain.history.history import History
 from splitbrain.history.op import Op

@@ -11,7 +11,7 @@ Probe: locks of other transactions that were committed.
 from __future__ import annotations
 
 from splitbrain.cluster.bugs.base import Finding, MvccBug
-from splitbrain.cluster.mvcc.records import Lock
+from splitbrain.cluster.mvcc.codec import Lock
 
 
 class CommitWithoutLock(MvccBug):

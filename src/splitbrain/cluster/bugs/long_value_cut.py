@@ -15,7 +15,7 @@ import msgspec
 
 from splitbrain.cluster.bugs.base import Finding, MvccBug
 from splitbrain.cluster.messages.txn import Mutation
-from splitbrain.cluster.mvcc.records import Lock
+from splitbrain.cluster.mvcc.codec import Lock
 from splitbrain.cluster.mvcc.service import PrewriteState
 
 _FIELD_BYTES: Final = 32

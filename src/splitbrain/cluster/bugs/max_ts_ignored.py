@@ -12,8 +12,8 @@ from __future__ import annotations
 
 from splitbrain.cluster.bugs.base import Finding, MvccBug
 from splitbrain.cluster.messages.txn import Mutation
+from splitbrain.cluster.mvcc.codec import Lock
 from splitbrain.cluster.mvcc.concurrency_manager import ConcurrencyManager
-from splitbrain.cluster.mvcc.records import Lock
 from splitbrain.cluster.mvcc.service import PrewriteState
 
 

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from splitbrain.cluster.bugs.base import UNSTABLE_SNAPSHOT, Finding, MvccBug
 from splitbrain.cluster.bugs.steps import at
-from splitbrain.cluster.mvcc.records import Lock
+from splitbrain.cluster.mvcc.codec import Lock
 
 
 class MinCommitTsIgnored(MvccBug):

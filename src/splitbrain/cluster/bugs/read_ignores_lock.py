@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from splitbrain.cluster.bugs.base import UNSTABLE_SNAPSHOT, Finding, MvccBug
 from splitbrain.cluster.messages.region import Context
-from splitbrain.cluster.mvcc.records import Lock
+from splitbrain.cluster.mvcc.codec import Lock
 
 
 class ReadIgnoresLock(MvccBug):

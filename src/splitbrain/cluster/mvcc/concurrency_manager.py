@@ -17,9 +17,8 @@ from collections.abc import Iterable, Iterator
 from sortedcontainers import SortedDict
 
 from splitbrain.cluster.messages.key_errors import LockKind
-from splitbrain.cluster.mvcc.codec import TS_MAX
+from splitbrain.cluster.mvcc.codec import TS_MAX, Lock
 from splitbrain.cluster.mvcc.decision import Reader
-from splitbrain.cluster.mvcc.records import Lock
 from splitbrain.cluster.mvcc.view import View
 
 

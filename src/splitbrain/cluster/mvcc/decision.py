@@ -25,7 +25,7 @@ import msgspec
 
 from splitbrain.cluster.messages.key_errors import TxnError
 from splitbrain.cluster.messages.txn import TxnAnswer
-from splitbrain.cluster.mvcc.records import Lock
+from splitbrain.cluster.mvcc.codec import Lock
 from splitbrain.cluster.storage.columns import Column, Write
 
 WAIT_LIMIT_MS = 1000

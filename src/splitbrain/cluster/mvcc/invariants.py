@@ -37,18 +37,16 @@ from splitbrain.cluster.messages.txn import (
 )
 from splitbrain.cluster.mvcc.codec import (
     TS_MAX,
+    Lock,
+    WriteKind,
+    WriteRecord,
     decode_key,
+    decode_lock,
+    decode_record,
     encode_bound,
     encode_key,
     split_version,
     versioned,
-)
-from splitbrain.cluster.mvcc.records import (
-    Lock,
-    WriteKind,
-    WriteRecord,
-    decode_lock,
-    decode_record,
 )
 from splitbrain.cluster.mvcc.service import commit_ts_by_txn
 from splitbrain.cluster.storage.columns import Column, Write

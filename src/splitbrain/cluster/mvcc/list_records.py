@@ -6,15 +6,17 @@ from collections.abc import Iterator
 
 from splitbrain.cluster.messages.key_errors import LockKind
 from splitbrain.cluster.messages.txn import HeldLock, HeldRecord, ListRecordsReply
-from splitbrain.cluster.mvcc.codec import decode_key, split_version, versioned
-from splitbrain.cluster.mvcc.decision import Reader
-from splitbrain.cluster.mvcc.records import (
+from splitbrain.cluster.mvcc.codec import (
     Lock,
     WriteKind,
     WriteRecord,
+    decode_key,
     decode_record,
     lock_info,
+    split_version,
+    versioned,
 )
+from splitbrain.cluster.mvcc.decision import Reader
 from splitbrain.cluster.mvcc.view import View
 from splitbrain.cluster.storage.columns import Column
 

@@ -20,9 +20,8 @@ from splitbrain.cluster.messages.txn import (
     SafeTs,
     Scan,
 )
-from splitbrain.cluster.mvcc.codec import TS_MAX, encode_key
+from splitbrain.cluster.mvcc.codec import TS_MAX, Lock, encode_key
 from splitbrain.cluster.mvcc.invariants import COLLECTED_READ, OUTCOME, Database, Range
-from splitbrain.cluster.mvcc.records import Lock
 from splitbrain.cluster.storage.columns import Write
 from splitbrain.env.places import watched
 

@@ -40,9 +40,8 @@ from splitbrain.cluster.messages.txn import (
     TxnAnswer,
 )
 from splitbrain.cluster.mvcc import places
-from splitbrain.cluster.mvcc.codec import TS_MAX, split_version
+from splitbrain.cluster.mvcc.codec import TS_MAX, WriteKind, decode_record, split_version
 from splitbrain.cluster.mvcc.decision import Decision
-from splitbrain.cluster.mvcc.records import WriteKind, decode_record
 from splitbrain.cluster.storage.columns import Column, Write
 
 _PREFIX = "collected: "

@@ -88,22 +88,20 @@ from splitbrain.cluster.messages.txn import (
 )
 from splitbrain.cluster.mvcc import places
 from splitbrain.cluster.mvcc.codec import (
+    SHORT_VALUE_BYTES_MAX,
     TS_MAX,
+    Lock,
+    WriteKind,
+    WriteRecord,
     decode_key,
     encode_bound,
     encode_key,
+    lock_info,
     physical_ms,
     versions_end,
 )
 from splitbrain.cluster.mvcc.concurrency_manager import ConcurrencyManager
 from splitbrain.cluster.mvcc.decision import WAIT_LIMIT_MS, Decision, Reader, Refused, Wait
-from splitbrain.cluster.mvcc.records import (
-    SHORT_VALUE_BYTES_MAX,
-    Lock,
-    WriteKind,
-    WriteRecord,
-    lock_info,
-)
 from splitbrain.cluster.mvcc.view import Draft, Fate, Version, View
 from splitbrain.cluster.storage.columns import Column, Columns, Write
 

@@ -9,21 +9,19 @@ from splitbrain.cluster.messages.txn import TxnAnswer
 from splitbrain.cluster.mvcc import places
 from splitbrain.cluster.mvcc.codec import (
     TS_MAX,
+    Lock,
+    WriteKind,
+    WriteRecord,
     decode_key,
+    decode_lock,
+    decode_record,
+    encode_lock,
+    encode_record,
     split_version,
     versioned,
     versions_end,
 )
 from splitbrain.cluster.mvcc.decision import Decision, Reader
-from splitbrain.cluster.mvcc.records import (
-    Lock,
-    WriteKind,
-    WriteRecord,
-    decode_lock,
-    decode_record,
-    encode_lock,
-    encode_record,
-)
 from splitbrain.cluster.storage.columns import Column, Write
 
 

@@ -12,8 +12,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any
 
-from splitbrain.cluster.mvcc.codec import decode_key, split_version
-from splitbrain.cluster.mvcc.records import decode_lock, decode_record
+from splitbrain.cluster.mvcc.codec import decode_key, decode_lock, decode_record, split_version
 from splitbrain.cluster.storage.columns import Column
 from splitbrain.contracts.testbed import Testbed
 from splitbrain.env import Pacer
