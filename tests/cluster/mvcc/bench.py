@@ -25,9 +25,8 @@ from splitbrain.cluster.mvcc.codec import (
     versioned,
 )
 from splitbrain.cluster.mvcc.concurrency_manager import ConcurrencyManager
-from splitbrain.cluster.mvcc.decision import Decision
 from splitbrain.cluster.mvcc.service import READS, Mvcc
-from splitbrain.cluster.mvcc.view import View
+from splitbrain.cluster.mvcc.view import Decision, View
 from splitbrain.cluster.storage.columns import Column, Columns, Write
 from tests.cluster.scenes import number, parse, show
 

@@ -18,8 +18,7 @@ from sortedcontainers import SortedDict
 
 from splitbrain.cluster.messages.key_errors import LockKind
 from splitbrain.cluster.mvcc.codec import TS_MAX, Lock
-from splitbrain.cluster.mvcc.decision import Reader
-from splitbrain.cluster.mvcc.view import View
+from splitbrain.cluster.mvcc.view import Reader, View
 
 
 class ConcurrencyManager:

@@ -19,7 +19,7 @@ from __future__ import annotations
 from splitbrain.cluster.messages.key_errors import Deadlock, WaitForEntry
 from splitbrain.cluster.mvcc import places
 from splitbrain.cluster.mvcc.codec import encode_key
-from splitbrain.cluster.mvcc.decision import WAIT_LIMIT_MS
+from splitbrain.cluster.mvcc.view import WAIT_LIMIT_MS
 
 TTL_MS = WAIT_LIMIT_MS
 """How long an edge counts after its last report: no wait is longer."""

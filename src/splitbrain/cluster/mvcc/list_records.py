@@ -16,8 +16,7 @@ from splitbrain.cluster.mvcc.codec import (
     split_version,
     versioned,
 )
-from splitbrain.cluster.mvcc.decision import Reader
-from splitbrain.cluster.mvcc.view import View
+from splitbrain.cluster.mvcc.view import Reader, View
 from splitbrain.cluster.storage.columns import Column
 
 

@@ -41,7 +41,7 @@ from splitbrain.cluster.messages.txn import (
 )
 from splitbrain.cluster.mvcc import places
 from splitbrain.cluster.mvcc.codec import TS_MAX, WriteKind, decode_record, split_version
-from splitbrain.cluster.mvcc.decision import Decision
+from splitbrain.cluster.mvcc.view import Decision
 from splitbrain.cluster.storage.columns import Column, Write
 
 _PREFIX = "collected: "

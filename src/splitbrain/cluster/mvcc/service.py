@@ -101,8 +101,17 @@ from splitbrain.cluster.mvcc.codec import (
     versions_end,
 )
 from splitbrain.cluster.mvcc.concurrency_manager import ConcurrencyManager
-from splitbrain.cluster.mvcc.decision import WAIT_LIMIT_MS, Decision, Reader, Refused, Wait
-from splitbrain.cluster.mvcc.view import Draft, Fate, Version, View
+from splitbrain.cluster.mvcc.view import (
+    WAIT_LIMIT_MS,
+    Decision,
+    Draft,
+    Fate,
+    Reader,
+    Refused,
+    Version,
+    View,
+    Wait,
+)
 from splitbrain.cluster.storage.columns import Column, Columns, Write
 
 ReadRequest: TypeAlias = Get | BatchGet | Scan | ScanLock

@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import NamedTuple
+from typing import NamedTuple, Protocol
 
+import msgspec
+
+from splitbrain.cluster.messages.key_errors import TxnError
 from splitbrain.cluster.messages.txn import TxnAnswer
 from splitbrain.cluster.mvcc import places
 from splitbrain.cluster.mvcc.codec import (
@@ -21,8 +24,72 @@ from splitbrain.cluster.mvcc.codec import (
     versioned,
     versions_end,
 )
-from splitbrain.cluster.mvcc.decision import Decision, Reader
 from splitbrain.cluster.storage.columns import Column, Write
+
+# -- the contract with a store -----------------------------------------------------------------
+
+
+WAIT_LIMIT_MS = 1000
+"""The longest wait of a lock request (TiKV's wait-for-lock-timeout)."""
+
+
+class Reader(Protocol):
+    """The applied state of one region (:class:`~splitbrain.cluster.storage.columns.Columns`)."""
+
+    def get(self, column: Column, key: bytes) -> bytes | None:
+        """The value stored under ``key``."""
+
+    def scan(
+        self, column: Column, start: bytes = b"", end: bytes = b"", *, reverse: bool = False
+    ) -> Iterator[tuple[bytes, bytes]]:
+        """Stored pairs of [start, end), in ascending or descending order."""
+
+
+class Wait(msgspec.Struct, frozen=True, gc=False):
+    """A pessimistic lock request waits for another transaction's lock.
+
+    Attributes:
+        key: the user's key.
+        start_ts: the waiting transaction.
+        lock_ts: the transaction that holds the lock.
+        first_lock: the waiting transaction has no lock yet, so there can be no deadlock.
+        limit_ms: maximum time; after it ``Decision.reply`` is sent.
+    """
+
+    key: bytes
+    start_ts: int
+    lock_ts: int
+    first_lock: bool
+    limit_ms: int
+
+
+class Decision(msgspec.Struct, frozen=True):
+    """The decision about a request.
+
+    Attributes:
+        reply: sent AFTER ``writes`` are applied; with ``wait``: after the wait has timed out.
+        writes: proposed at once, as one entry; often empty.
+        memory_locks: locks (encoded key, lock) to be kept in memory UNTIL ``writes`` are applied.
+        unlocked_keys: user keys whose locks ``writes`` remove; requests that wait for them are woken.
+        wait: the request has to wait; it is decided again when the lock is released.
+    """
+
+    reply: TxnAnswer
+    writes: tuple[Write, ...] = ()
+    memory_locks: tuple[tuple[bytes, Lock], ...] = ()
+    unlocked_keys: tuple[bytes, ...] = ()
+    wait: Wait | None = None
+
+
+class Refused(Exception):
+    """A rule refuses the request; ``error`` is for the client."""
+
+    def __init__(self, error: TxnError) -> None:
+        super().__init__(error)
+        self.error = error
+
+
+# -- the view ----------------------------------------------------------------------------------
 
 
 class Version(NamedTuple):

@@ -33,7 +33,6 @@ from splitbrain.cluster.messages.txn import (
     TxnAnswer,
 )
 from splitbrain.cluster.mvcc.codec import encode_key
-from splitbrain.cluster.mvcc.decision import Decision, Wait
 from splitbrain.cluster.mvcc.latches import Latches
 from splitbrain.cluster.mvcc.reports import (
     note_decision,
@@ -43,6 +42,7 @@ from splitbrain.cluster.mvcc.reports import (
 )
 from splitbrain.cluster.mvcc.safe_point import drop_late_rollbacks, old_txn_reply
 from splitbrain.cluster.mvcc.service import WriteRequest, needs_max_ts
+from splitbrain.cluster.mvcc.view import Decision, Wait
 from splitbrain.cluster.storage.commands import Batch, encode_command
 from splitbrain.cluster.store import effects, places
 from splitbrain.cluster.store.effects import Emit
