@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from splitbrain.cluster.mvcc.codec import encode_key, versioned
-from splitbrain.cluster.mvcc.list_records import listing
+from splitbrain.cluster.mvcc.view import listing
 from splitbrain.cluster.storage.columns import Column, Columns
 
 from .bench import Bench, run

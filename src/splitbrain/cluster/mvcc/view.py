@@ -7,8 +7,8 @@ from typing import NamedTuple, Protocol
 
 import msgspec
 
-from splitbrain.cluster.messages.key_errors import TxnError
-from splitbrain.cluster.messages.txn import TxnAnswer
+from splitbrain.cluster.messages.key_errors import LockKind, TxnError
+from splitbrain.cluster.messages.txn import HeldLock, HeldRecord, ListRecordsReply, TxnAnswer
 from splitbrain.cluster.mvcc import places
 from splitbrain.cluster.mvcc.codec import (
     TS_MAX,
@@ -20,6 +20,7 @@ from splitbrain.cluster.mvcc.codec import (
     decode_record,
     encode_lock,
     encode_record,
+    lock_info,
     split_version,
     versioned,
     versions_end,
@@ -299,3 +300,49 @@ class Draft(View):
             if column is Column.LOCK and value is None
         )
         return Decision(reply, writes, memory_locks, released)
+
+
+# -- ListRecords: all locks and records, for checkers ------------------------------------------
+
+
+def listing(
+    reader: Reader, start: bytes, end: bytes, applied: int, safe_point: int = 0
+) -> ListRecordsReply:
+    """All locks and records of [start, end); the bounds are encoded.
+
+    A missing value is None, not an error.
+    """
+    locks = tuple(
+        HeldLock(lock_info(key, lock), _value(reader, key, lock, lock.kind is LockKind.PUT))
+        for key, lock in View(reader).locks(start, end)
+    )
+    return ListRecordsReply(
+        start=decode_key(start) if start else b"",
+        end=decode_key(end) if end else b"",
+        applied=applied,
+        locks=locks,
+        records=tuple(_records(reader, start, end)),
+        safe_point=safe_point,
+    )
+
+
+def _records(reader: Reader, start: bytes, end: bytes) -> Iterator[HeldRecord]:
+    for stored, data in reader.scan(Column.WRITE, start, end):
+        key, commit_ts = split_version(stored)
+        record = decode_record(data)
+        yield HeldRecord(
+            key=decode_key(key),
+            commit_ts=commit_ts,
+            start_ts=record.start_ts,
+            kind=record.kind.name.lower(),
+            value=_value(reader, key, record, record.kind is WriteKind.PUT),
+            overlapped_rollback=record.has_overlapped_rollback,
+        )
+
+
+def _value(
+    reader: Reader, key: bytes, written: Lock | WriteRecord, expected: bool
+) -> bytes | None:
+    if not expected or written.short_value is not None:
+        return written.short_value
+    return reader.get(Column.DEFAULT, versioned(key, written.start_ts))

@@ -51,10 +51,10 @@ from splitbrain.cluster.messages.key_errors import Locked
 from splitbrain.cluster.messages.region import ReplicaRead
 from splitbrain.cluster.messages.txn import BatchGet, Get, ListRecords, SafeTs, Scan, TxnAnswer
 from splitbrain.cluster.mvcc.concurrency_manager import safe_ts
-from splitbrain.cluster.mvcc.list_records import listing
 from splitbrain.cluster.mvcc.reports import note_read, note_safe_ts
 from splitbrain.cluster.mvcc.safe_point import below_safe_point, collected_error
 from splitbrain.cluster.mvcc.service import READS
+from splitbrain.cluster.mvcc.view import listing
 from splitbrain.cluster.raft.types import ReadState, Role
 from splitbrain.cluster.store import effects, invariants
 from splitbrain.cluster.store.effects import Emit
