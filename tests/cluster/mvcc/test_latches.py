@@ -8,8 +8,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from splitbrain.cluster.messages.key_errors import WaitForEntry
+from splitbrain.cluster.mvcc.concurrency_manager import Latches
 from splitbrain.cluster.mvcc.deadlock import WaitGraph, key_hash
-from splitbrain.cluster.mvcc.latches import Latches
 
 KEY_SETS = st.sets(st.sampled_from([b"a", b"b", b"c", b"d"]))
 

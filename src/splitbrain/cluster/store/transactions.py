@@ -33,7 +33,7 @@ from splitbrain.cluster.messages.txn import (
     TxnAnswer,
 )
 from splitbrain.cluster.mvcc.codec import encode_key
-from splitbrain.cluster.mvcc.latches import Latches
+from splitbrain.cluster.mvcc.concurrency_manager import Latches
 from splitbrain.cluster.mvcc.reports import (
     note_decision,
     note_max_ts,
