@@ -66,7 +66,7 @@ from splitbrain.cluster.messages.txn import (
     StoreSafeTs,
     StoreSafeTsReply,
 )
-from splitbrain.cluster.mvcc.reports import note_outcome, note_version
+from splitbrain.cluster.mvcc.invariants import note_outcome, note_version
 from splitbrain.env import Caller, Pacer
 from splitbrain.env.random import Stream
 from splitbrain.errors import Definite, RequestError

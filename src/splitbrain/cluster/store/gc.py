@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from splitbrain.cluster.mvcc.reports import note_safe_point
+from splitbrain.cluster.mvcc.invariants import note_safe_point
 from splitbrain.cluster.mvcc.service import Mvcc
 from splitbrain.cluster.storage.columns import Column
 from splitbrain.cluster.store import effects

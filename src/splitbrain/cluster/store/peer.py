@@ -41,7 +41,7 @@ import msgspec
 
 from splitbrain.cluster import messages as m
 from splitbrain.cluster.messages.region import Epoch, Region, RegionalRequest, ReplicaRead
-from splitbrain.cluster.mvcc.reports import note_dropped, note_writes
+from splitbrain.cluster.mvcc.invariants import note_dropped, note_writes
 from splitbrain.cluster.raft.core import Raft
 from splitbrain.cluster.raft.invariants import PROMISES, Member
 from splitbrain.cluster.raft.types import (

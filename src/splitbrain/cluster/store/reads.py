@@ -51,7 +51,7 @@ from splitbrain.cluster.messages.key_errors import Locked
 from splitbrain.cluster.messages.region import ReplicaRead
 from splitbrain.cluster.messages.txn import BatchGet, Get, ListRecords, SafeTs, Scan, TxnAnswer
 from splitbrain.cluster.mvcc.concurrency_manager import safe_ts
-from splitbrain.cluster.mvcc.reports import note_read, note_safe_ts
+from splitbrain.cluster.mvcc.invariants import note_read, note_safe_ts
 from splitbrain.cluster.mvcc.safe_point import below_safe_point, collected_error
 from splitbrain.cluster.mvcc.service import READS
 from splitbrain.cluster.mvcc.view import listing

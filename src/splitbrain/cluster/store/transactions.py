@@ -34,7 +34,7 @@ from splitbrain.cluster.messages.txn import (
 )
 from splitbrain.cluster.mvcc.codec import encode_key
 from splitbrain.cluster.mvcc.concurrency_manager import Latches
-from splitbrain.cluster.mvcc.reports import (
+from splitbrain.cluster.mvcc.invariants import (
     note_decision,
     note_max_ts,
     note_memory_locks,
