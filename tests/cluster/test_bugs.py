@@ -14,8 +14,7 @@ from splitbrain.cluster.client.resolver import Resolver
 from splitbrain.cluster.client.snapshot import Snapshot
 from splitbrain.cluster.client.txn import TxnClient
 from splitbrain.cluster.mvcc.service import Mvcc
-from splitbrain.cluster.pd.oracle import Oracle
-from splitbrain.cluster.pd.tso import Tso
+from splitbrain.cluster.pd.oracle import Oracle, Tso
 from splitbrain.cluster.raft.core import Raft
 from splitbrain.cluster.store.changes import Changes
 from splitbrain.cluster.store.peer import Peer

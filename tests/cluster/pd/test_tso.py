@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 
 from splitbrain.cluster.messages.pd_types import MAX_LOGICAL, compose_ts, split_ts
 from splitbrain.cluster.pd.ids import IdAllocator
-from splitbrain.cluster.pd.tso import MS, Tso
+from splitbrain.cluster.pd.oracle import MS, Tso
 
 NODES = 3
 START_MS = 1_000_000

@@ -11,7 +11,7 @@ Probe: batches that reserved too few.
 from __future__ import annotations
 
 from splitbrain.cluster.bugs.base import CountedBug, Finding
-from splitbrain.cluster.pd.tso import Tso
+from splitbrain.cluster.pd.oracle import Tso
 
 
 class BatchOverlap(CountedBug, Tso):

@@ -37,10 +37,9 @@ from splitbrain.cluster.pd.config import PdConfig
 from splitbrain.cluster.pd.control import LEADER_VERBS, run_verb
 from splitbrain.cluster.pd.group import Group
 from splitbrain.cluster.pd.ids import IdAllocator
-from splitbrain.cluster.pd.oracle import Oracle
+from splitbrain.cluster.pd.oracle import Oracle, Tso
 from splitbrain.cluster.pd.queries import PD_MESSAGES, QUERIES, Waiting, answer_query
 from splitbrain.cluster.pd.state import Change, Command, ReserveIds, SaveRegions, SaveWindow
-from splitbrain.cluster.pd.tso import Tso
 from splitbrain.cluster.raft.types import Entry
 from splitbrain.cluster.rate_limited_log import RateLimitedLog
 from splitbrain.env import Env
