@@ -8,7 +8,7 @@ from splitbrain.checkers.kinds import NODE_INVARIANTS, is_ranked
 from splitbrain.checkers.verdict import Anomaly, Result
 from splitbrain.cluster.mvcc import invariants as mvcc
 from splitbrain.cluster.pd import invariants as pd
-from splitbrain.cluster.pd.ids import IdAllocator
+from splitbrain.cluster.pd.node import IdAllocator
 from splitbrain.cluster.raft.core import Raft
 from splitbrain.cluster.storage.columns import Column, Columns
 from splitbrain.cluster.store import invariants as stores

@@ -12,7 +12,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from splitbrain.cluster.messages.pd_types import MAX_LOGICAL, compose_ts, split_ts
-from splitbrain.cluster.pd.ids import IdAllocator
+from splitbrain.cluster.pd.node import IdAllocator
 from splitbrain.cluster.pd.oracle import MS, Tso
 
 NODES = 3

@@ -36,13 +36,59 @@ from splitbrain.cluster.pd.cluster import Cluster
 from splitbrain.cluster.pd.config import PdConfig
 from splitbrain.cluster.pd.control import LEADER_VERBS, run_verb
 from splitbrain.cluster.pd.group import Group
-from splitbrain.cluster.pd.ids import IdAllocator
 from splitbrain.cluster.pd.oracle import Oracle, Tso
 from splitbrain.cluster.pd.queries import PD_MESSAGES, QUERIES, Waiting, answer_query
 from splitbrain.cluster.pd.state import Change, Command, ReserveIds, SaveRegions, SaveWindow
 from splitbrain.cluster.raft.types import Entry
 from splitbrain.cluster.rate_limited_log import RateLimitedLog
 from splitbrain.env import Env
+
+# -- unique ids --------------------------------------------------------------------------------
+
+
+class IdAllocator:
+    """The reserved ids of one leader."""
+
+    def __init__(self, block: int) -> None:
+        self._block = block
+        self.drop()
+
+    def drop(self) -> None:
+        """Drop the block: this member no longer leads."""
+        self._next = self._end = 0
+        self._reserving = False
+
+    def take(self, count: int) -> int | None:
+        """Allocate ``count`` consecutive ids; returns the LAST, or None if the block is too small."""
+        if self._next + count > self._end:
+            return None
+        self._next += count
+        return self._next - 1
+
+    def reservation_size(self, count: int) -> int | None:
+        """How many ids to reserve now so that ``count`` can be taken.
+
+        None if there are enough, or if a reservation is in progress.
+        """
+        if self._reserving or self._next + count <= self._end:
+            return None
+        self._reserving = True
+        return max(self._block, count)
+
+    def on_reservation_refused(self) -> None:
+        """The reservation could not be proposed."""
+        self._reserving = False
+
+    def add_block(self, start: int, end: int) -> None:
+        """The ids [start, end) are reserved for this leader."""
+        self._reserving = False
+        if start != self._end:
+            self._next = start
+        self._end = end
+
+
+# -- the member --------------------------------------------------------------------------------
+
 
 MAX_IDS_PER_REQUEST = 1 << 16
 MAX_REGIONS_PER_SAVE = 256
