@@ -18,7 +18,7 @@ from splitbrain.cluster.messages.region import Epoch, Peer, PeerRole, Region
 from splitbrain.cluster.pd.cluster import Cluster
 from splitbrain.cluster.pd.config import PdConfig
 from splitbrain.cluster.pd.control import run_verb
-from splitbrain.cluster.pd.goals import is_joint
+from splitbrain.cluster.pd.operators import is_joint
 from splitbrain.cluster.pd.state import Change, PdState, SaveRegions
 
 VOTER, LEARNER = PeerRole.VOTER, PeerRole.LEARNER

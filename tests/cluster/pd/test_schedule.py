@@ -17,8 +17,14 @@ from splitbrain.cluster.messages.pd_types import (
     StoreState,
 )
 from splitbrain.cluster.messages.region import Epoch, Peer, PeerRole
-from splitbrain.cluster.pd.goals import AddLearner, Promote, Remove, TransferLeader
-from splitbrain.cluster.pd.operators import Kind, Operator
+from splitbrain.cluster.pd.operators import (
+    AddLearner,
+    Kind,
+    Operator,
+    Promote,
+    Remove,
+    TransferLeader,
+)
 from splitbrain.cluster.pd.regions import RegionInfo
 from splitbrain.cluster.pd.state import Evict
 

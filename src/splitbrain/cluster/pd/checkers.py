@@ -20,21 +20,22 @@ from collections.abc import Callable
 from splitbrain.cluster.messages.pd_types import StoreState
 from splitbrain.cluster.messages.region import Peer, PeerRole
 from splitbrain.cluster.pd import places
-from splitbrain.cluster.pd.goals import (
-    JOINT,
-    Goal,
-    LeaveJoint,
-    Promote,
-    TransferLeader,
-    is_joint,
-)
 from splitbrain.cluster.pd.operator_builder import (
     ClusterView,
     add_peer,
     remove_peer,
     replace_peer,
 )
-from splitbrain.cluster.pd.operators import Kind, Operator
+from splitbrain.cluster.pd.operators import (
+    JOINT,
+    Goal,
+    Kind,
+    LeaveJoint,
+    Operator,
+    Promote,
+    TransferLeader,
+    is_joint,
+)
 from splitbrain.cluster.pd.regions import RegionInfo
 from splitbrain.cluster.pd.stores import Liveness
 

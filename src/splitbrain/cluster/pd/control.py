@@ -15,7 +15,6 @@ import msgspec
 from splitbrain.cluster.messages.pd import SetStoreState
 from splitbrain.cluster.messages.pd_types import StoreState
 from splitbrain.cluster.pd.cluster import Cluster
-from splitbrain.cluster.pd.goals import Split
 from splitbrain.cluster.pd.operator_builder import (
     AllocateIds,
     ClusterView,
@@ -23,7 +22,7 @@ from splitbrain.cluster.pd.operator_builder import (
     move_leader,
     replace_peer,
 )
-from splitbrain.cluster.pd.operators import Kind, Operator
+from splitbrain.cluster.pd.operators import Kind, Operator, Split
 from splitbrain.cluster.pd.placement import Placement, Rule
 from splitbrain.cluster.pd.regions import RegionInfo
 from splitbrain.cluster.pd.state import Change, Command, Evict, PdState

@@ -15,17 +15,19 @@ import msgspec
 from splitbrain.cluster.messages.pd_types import StoreMeta
 from splitbrain.cluster.messages.region import Peer, PeerRole
 from splitbrain.cluster.pd.config import PdConfig
-from splitbrain.cluster.pd.goals import (
+from splitbrain.cluster.pd.operators import (
     AddLearner,
     EnterJoint,
     Goal,
+    Kind,
     LeaveJoint,
     MergeInto,
+    Operator,
+    Operators,
     Promote,
     Remove,
     TransferLeader,
 )
-from splitbrain.cluster.pd.operators import Kind, Operator, Operators
 from splitbrain.cluster.pd.placement import Placement
 from splitbrain.cluster.pd.regions import RegionInfo, RegionTree
 from splitbrain.cluster.pd.stores import Stores

@@ -11,7 +11,6 @@ from collections import Counter
 from collections.abc import Callable, Iterable
 
 from splitbrain.cluster.messages.region import PeerRole
-from splitbrain.cluster.pd.goals import Split, is_joint
 from splitbrain.cluster.pd.operator_builder import (
     ClusterView,
     is_healthy,
@@ -19,7 +18,7 @@ from splitbrain.cluster.pd.operator_builder import (
     move_leader,
     replace_peer,
 )
-from splitbrain.cluster.pd.operators import Kind, Operator
+from splitbrain.cluster.pd.operators import Kind, Operator, Split, is_joint
 from splitbrain.cluster.pd.regions import RegionInfo
 
 _MIN_KEYS_TO_SPLIT = 4
