@@ -37,7 +37,6 @@ from splitbrain.cluster.messages.pd_types import (
 )
 from splitbrain.cluster.messages.region import PeerRole
 from splitbrain.cluster.pd import places
-from splitbrain.cluster.pd.checkers import check
 from splitbrain.cluster.pd.config import PdConfig
 from splitbrain.cluster.pd.operator_builder import AllocateIds, ClusterView
 from splitbrain.cluster.pd.operators import Kind, Operator, Operators
@@ -46,6 +45,7 @@ from splitbrain.cluster.pd.regions import Accepted, Refused, RegionInfo, RegionT
 from splitbrain.cluster.pd.schedulers import (
     balance_leader,
     balance_region,
+    check,
     evict_leaders,
     merge_small,
     scatter,
