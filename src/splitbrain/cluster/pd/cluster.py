@@ -38,9 +38,8 @@ from splitbrain.cluster.messages.pd_types import (
 from splitbrain.cluster.messages.region import PeerRole
 from splitbrain.cluster.pd import places
 from splitbrain.cluster.pd.config import PdConfig
-from splitbrain.cluster.pd.operator_builder import AllocateIds, ClusterView
+from splitbrain.cluster.pd.operator_builder import AllocateIds, ClusterView, Placement
 from splitbrain.cluster.pd.operators import Kind, Operator, Operators
-from splitbrain.cluster.pd.placement import Placement
 from splitbrain.cluster.pd.regions import Accepted, Refused, RegionInfo, RegionTree
 from splitbrain.cluster.pd.schedulers import (
     balance_leader,

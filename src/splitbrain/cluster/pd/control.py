@@ -18,12 +18,13 @@ from splitbrain.cluster.pd.cluster import Cluster
 from splitbrain.cluster.pd.operator_builder import (
     AllocateIds,
     ClusterView,
+    Placement,
+    Rule,
     merge_region,
     move_leader,
     replace_peer,
 )
 from splitbrain.cluster.pd.operators import Kind, Operator, Split
-from splitbrain.cluster.pd.placement import Placement, Rule
 from splitbrain.cluster.pd.regions import RegionInfo
 from splitbrain.cluster.pd.state import Change, Command, Evict, PdState
 

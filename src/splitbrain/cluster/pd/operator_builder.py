@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable
 import msgspec
 
 from splitbrain.cluster.messages.pd_types import StoreMeta
-from splitbrain.cluster.messages.region import Peer, PeerRole
+from splitbrain.cluster.messages.region import Peer, PeerRole, Region
 from splitbrain.cluster.pd.config import PdConfig
 from splitbrain.cluster.pd.operators import (
     AddLearner,
@@ -28,9 +28,47 @@ from splitbrain.cluster.pd.operators import (
     Remove,
     TransferLeader,
 )
-from splitbrain.cluster.pd.placement import Placement
 from splitbrain.cluster.pd.regions import RegionInfo, RegionTree
 from splitbrain.cluster.pd.stores import Stores
+
+# -- placement rules ---------------------------------------------------------------------------
+
+
+class Rule(msgspec.Struct, frozen=True):
+    """Replicas of the keys in [start, end) belong on stores with this label."""
+
+    start: bytes
+    end: bytes
+    label: str
+    value: str
+
+
+class Placement:
+    """All rules; their ranges do not overlap."""
+
+    def __init__(self, rules: Iterable[Rule] = ()) -> None:
+        self._rules = tuple(rules)
+
+    def rule(self, region: Region) -> Rule | None:
+        """The rule that covers all keys of the region, if any."""
+        for rule in self._rules:
+            if rule.start <= region.start and b"" != region.end <= rule.end:
+                return rule
+        return None
+
+    def boundary(self, region: Region) -> bytes | None:
+        """The first key inside the region at which a rule begins or ends."""
+        bounds = (bound for rule in self._rules for bound in (rule.start, rule.end))
+        inside = (
+            bound
+            for bound in bounds
+            if region.start < bound and (not region.end or bound < region.end)
+        )
+        return min(inside, default=None)
+
+
+# -- choosing stores and building operators ----------------------------------------------------
+
 
 LOW_SPACE = 0.2
 """A store with less than this share of free space gets no new peers."""
