@@ -38,7 +38,13 @@ from splitbrain.cluster.messages.pd_types import (
 from splitbrain.cluster.messages.region import PeerRole
 from splitbrain.cluster.pd import places
 from splitbrain.cluster.pd.config import PdConfig
-from splitbrain.cluster.pd.operator_builder import AllocateIds, ClusterView, Placement
+from splitbrain.cluster.pd.operator_builder import (
+    AllocateIds,
+    ClusterView,
+    Liveness,
+    Placement,
+    Stores,
+)
 from splitbrain.cluster.pd.operators import Kind, Operator, Operators
 from splitbrain.cluster.pd.regions import Accepted, Refused, RegionInfo, RegionTree
 from splitbrain.cluster.pd.schedulers import (
@@ -52,7 +58,6 @@ from splitbrain.cluster.pd.schedulers import (
     split_largest,
 )
 from splitbrain.cluster.pd.state import ChangeRequest, PdState
-from splitbrain.cluster.pd.stores import Liveness, Stores
 from splitbrain.cluster.pd.topology import Topology
 
 

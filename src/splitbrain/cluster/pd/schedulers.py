@@ -15,6 +15,7 @@ from splitbrain.cluster.messages.region import Peer, PeerRole
 from splitbrain.cluster.pd import places
 from splitbrain.cluster.pd.operator_builder import (
     ClusterView,
+    Liveness,
     add_peer,
     is_healthy,
     merge_region,
@@ -34,7 +35,6 @@ from splitbrain.cluster.pd.operators import (
     is_joint,
 )
 from splitbrain.cluster.pd.regions import RegionInfo
-from splitbrain.cluster.pd.stores import Liveness
 
 # -- schedulers --------------------------------------------------------------------------------
 
