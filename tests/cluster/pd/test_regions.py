@@ -9,8 +9,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from splitbrain.cluster.messages.region import Epoch, Peer, Region
+from splitbrain.cluster.pd.cluster import Topology
 from splitbrain.cluster.pd.regions import Accepted, Refused, RegionInfo, RegionTree
-from splitbrain.cluster.pd.topology import Topology
 
 A, B = Peer(11, 1), Peer(12, 2)
 
