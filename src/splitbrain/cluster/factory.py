@@ -18,10 +18,10 @@ from splitbrain.cluster.config import StoreConfig
 from splitbrain.cluster.messages import PdRaftBatch
 from splitbrain.cluster.messages.pd_types import PdNotLeader
 from splitbrain.cluster.mvcc.service import Mvcc
+from splitbrain.cluster.pd.cluster import PD_MESSAGES, Waiting
 from splitbrain.cluster.pd.config import PdConfig
 from splitbrain.cluster.pd.node import PdNode
 from splitbrain.cluster.pd.oracle import Oracle, Tso
-from splitbrain.cluster.pd.queries import PD_MESSAGES, Waiting
 from splitbrain.cluster.raft.core import Raft
 from splitbrain.cluster.store.changes import Changes
 from splitbrain.cluster.store.peer import Peer

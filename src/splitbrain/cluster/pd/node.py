@@ -32,12 +32,11 @@ from splitbrain.cluster.messages.pd_types import (
     StoreState,
 )
 from splitbrain.cluster.pd import invariants, places
-from splitbrain.cluster.pd.cluster import Cluster
+from splitbrain.cluster.pd.cluster import PD_MESSAGES, QUERIES, Cluster, Waiting, answer_query
 from splitbrain.cluster.pd.config import PdConfig
 from splitbrain.cluster.pd.control import LEADER_VERBS, run_verb
 from splitbrain.cluster.pd.group import Group
 from splitbrain.cluster.pd.oracle import Oracle, Tso
-from splitbrain.cluster.pd.queries import PD_MESSAGES, QUERIES, Waiting, answer_query
 from splitbrain.cluster.pd.state import Change, Command, ReserveIds, SaveRegions, SaveWindow
 from splitbrain.cluster.raft.types import Entry
 from splitbrain.cluster.rate_limited_log import RateLimitedLog

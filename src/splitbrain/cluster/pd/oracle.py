@@ -18,8 +18,8 @@ from splitbrain.cluster.failpoints import FailPoints
 from splitbrain.cluster.messages.pd import TsoReply
 from splitbrain.cluster.messages.pd_types import MAX_LOGICAL, PdInvalid, PdNotLeader
 from splitbrain.cluster.pd import invariants, places
+from splitbrain.cluster.pd.cluster import Waiting
 from splitbrain.cluster.pd.group import Group
-from splitbrain.cluster.pd.queries import Waiting
 from splitbrain.cluster.pd.state import SaveWindow
 from splitbrain.cluster.rate_limited_log import RateLimitedLog
 from splitbrain.env import Clock
