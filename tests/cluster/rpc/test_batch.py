@@ -12,8 +12,8 @@ import pytest
 
 from splitbrain.cluster import messages as m
 from splitbrain.cluster.messages import txn
-from splitbrain.cluster.rpc import batch_service
 from splitbrain.cluster.rpc import kvrpcpb_pb2 as kvrpcpb
+from splitbrain.cluster.rpc import tikv_service as batch_service
 from splitbrain.cluster.rpc import tikvpb_pb2 as tikvpb
 from splitbrain.cluster.rpc.grpc_caller import GrpcCaller
 from splitbrain.cluster.rpc.handlers import service, stream
