@@ -26,10 +26,9 @@ from splitbrain.cluster.messages import pd
 from splitbrain.cluster.messages.region import ServerIsBusy
 from splitbrain.cluster.messages.txn import Get, GetReply
 from splitbrain.cluster.rpc.grpc_caller import GrpcCaller
-from splitbrain.cluster.rpc.handlers import service
 from splitbrain.cluster.rpc.node_names import Names
 from splitbrain.cluster.rpc.tikv_methods import METHODS
-from splitbrain.cluster.rpc.tikv_service import TikvService
+from splitbrain.cluster.rpc.tikv_service import TikvService, service
 from splitbrain.env import Caller, Pacer
 from splitbrain.env.grpc_channels import SERVER
 from splitbrain.env.random import Random

@@ -17,10 +17,9 @@ import grpc.aio
 from splitbrain.cluster.rpc import kvrpcpb_pb2 as kvrpcpb
 from splitbrain.cluster.rpc import metapb_pb2 as metapb
 from splitbrain.cluster.rpc import pdpb_pb2 as pdpb
-from splitbrain.cluster.rpc.handlers import service, unary
 from splitbrain.cluster.rpc.protobuf_fields import Method
 from splitbrain.cluster.rpc.tikv_methods import METHODS
-from splitbrain.cluster.rpc.tikv_service import BatchService
+from splitbrain.cluster.rpc.tikv_service import BatchService, service, unary
 
 __all__ = ["StandIn", "served", "standing"]
 

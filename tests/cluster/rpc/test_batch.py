@@ -16,7 +16,7 @@ from splitbrain.cluster.rpc import kvrpcpb_pb2 as kvrpcpb
 from splitbrain.cluster.rpc import tikv_service as batch_service
 from splitbrain.cluster.rpc import tikvpb_pb2 as tikvpb
 from splitbrain.cluster.rpc.grpc_caller import GrpcCaller
-from splitbrain.cluster.rpc.handlers import service, stream
+from splitbrain.cluster.rpc.tikv_service import service, stream
 from splitbrain.substrates.proxy.messages import LinkState
 
 PATH = "/tikvpb.Tikv/BatchCommands"

@@ -12,7 +12,6 @@ from typing import Any, NoReturn
 import grpc
 
 from splitbrain.cluster.messages.pd_types import ClusterMismatch, PdError
-from splitbrain.cluster.rpc.handlers import stream, unary
 from splitbrain.cluster.rpc.node_names import Names
 from splitbrain.cluster.rpc.pd_errors import DETAIL, encode_detail, status_of
 from splitbrain.cluster.rpc.pd_methods import (
@@ -24,7 +23,7 @@ from splitbrain.cluster.rpc.pd_methods import (
     with_target_peer,
 )
 from splitbrain.cluster.rpc.protobuf_fields import Method, UnsupportedMessage
-from splitbrain.cluster.rpc.tikv_service import CallNode, Warn
+from splitbrain.cluster.rpc.tikv_service import CallNode, Warn, stream, unary
 
 
 class PdService:

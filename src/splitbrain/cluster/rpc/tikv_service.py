@@ -15,10 +15,34 @@ import grpc
 
 from splitbrain.cluster.rpc import kvrpcpb_pb2 as kvrpcpb
 from splitbrain.cluster.rpc import tikvpb_pb2 as tikvpb
-from splitbrain.cluster.rpc.handlers import stream, unary
 from splitbrain.cluster.rpc.node_names import Names
 from splitbrain.cluster.rpc.protobuf_fields import Method, UnsupportedMessage
 from splitbrain.cluster.rpc.tikv_methods import METHODS, NO_TTL, refusal
+
+# -- gRPC handlers -----------------------------------------------------------------------------
+
+
+def _serialize(message: Any) -> bytes:
+    data: bytes = message.SerializeToString()
+    return data
+
+
+def unary(handle: Any, request: Any) -> Any:
+    return grpc.unary_unary_rpc_method_handler(
+        handle, request_deserializer=request.FromString, response_serializer=_serialize
+    )
+
+
+def stream(handle: Any, request: Any) -> Any:
+    """A stream both ways."""
+    return grpc.stream_stream_rpc_method_handler(
+        handle, request_deserializer=request.FromString, response_serializer=_serialize
+    )
+
+
+def service(name: str, methods: Mapping[str, Any]) -> Any:
+    return grpc.method_handlers_generic_handler(name, dict(methods))
+
 
 # -- BatchCommands -----------------------------------------------------------------------------
 
