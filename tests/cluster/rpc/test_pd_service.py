@@ -16,7 +16,7 @@ from splitbrain.cluster.messages.pd_types import ClusterMismatch, PdBusy, PdMemb
 from splitbrain.cluster.messages.region import ReplicaRead
 from splitbrain.cluster.rpc import pdpb_pb2 as pdpb
 from splitbrain.cluster.rpc.grpc_caller import GrpcCaller
-from splitbrain.cluster.rpc.minitikv_service import OWN_PATH
+from splitbrain.cluster.rpc.tikv_service import OWN_PATH
 
 MEMBERS = pd.GetMembersReply((PdMember("n1", 1), PdMember("n2", 2)), "n2")
 NOT_LEADER = PdNotLeader("n2")
