@@ -13,8 +13,8 @@ import msgspec
 import pytest
 
 from splitbrain.cluster.rpc.node_names import Names
+from splitbrain.cluster.rpc.pd_service import StaticPd
 from splitbrain.cluster.rpc.server import Server
-from splitbrain.cluster.rpc.static_pd import StaticPd
 from splitbrain.cluster.rpc.tikv_methods import METHODS
 from splitbrain.cluster.rpc.transport import PeerTransport
 from splitbrain.substrates.proxy.messages import LinkSpec, LinkState
