@@ -30,7 +30,7 @@ from splitbrain.cluster.messages.raw import RawScan
 from splitbrain.cluster.messages.txn import Scan
 from splitbrain.cluster.mvcc.codec import TS_MAX, decode_key
 from splitbrain.cluster.rpc.grpc_caller import GrpcCaller
-from splitbrain.cluster.rpc.node_names import Names, NumberedNames
+from splitbrain.cluster.rpc.protobuf_fields import Names, NumberedNames
 from splitbrain.env import Caller, Pacer
 from splitbrain.env.grpc_channels import Tls
 from splitbrain.env.random import Stream

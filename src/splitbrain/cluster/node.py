@@ -46,8 +46,8 @@ from splitbrain.cluster.config import StoreConfig
 from splitbrain.cluster.factory import build_node
 from splitbrain.cluster.pd.config import PdConfig
 from splitbrain.cluster.rate_limited_log import RateLimitedLog
-from splitbrain.cluster.rpc.node_names import Names
 from splitbrain.cluster.rpc.pd_service import StaticPd
+from splitbrain.cluster.rpc.protobuf_fields import Names
 from splitbrain.cluster.rpc.server import Server
 from splitbrain.cluster.rpc.tikv_methods import METHODS
 from splitbrain.cluster.rpc.transport import PeerTransport

@@ -26,7 +26,7 @@ from splitbrain.cluster.messages import pd
 from splitbrain.cluster.messages.region import ServerIsBusy
 from splitbrain.cluster.messages.txn import Get, GetReply
 from splitbrain.cluster.rpc.grpc_caller import GrpcCaller
-from splitbrain.cluster.rpc.node_names import Names
+from splitbrain.cluster.rpc.protobuf_fields import Names
 from splitbrain.cluster.rpc.tikv_methods import METHODS
 from splitbrain.cluster.rpc.tikv_service import TikvService, service
 from splitbrain.env import Caller, Pacer

@@ -12,8 +12,8 @@ from typing import Any
 import msgspec
 import pytest
 
-from splitbrain.cluster.rpc.node_names import Names
 from splitbrain.cluster.rpc.pd_service import StaticPd
+from splitbrain.cluster.rpc.protobuf_fields import Names
 from splitbrain.cluster.rpc.server import Server
 from splitbrain.cluster.rpc.tikv_methods import METHODS
 from splitbrain.cluster.rpc.transport import PeerTransport

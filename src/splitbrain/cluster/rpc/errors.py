@@ -20,8 +20,14 @@ from splitbrain.cluster.messages.region import Region
 from splitbrain.cluster.rpc import errorpb_pb2 as errorpb
 from splitbrain.cluster.rpc import kvrpcpb_pb2 as kvrpcpb
 from splitbrain.cluster.rpc import metapb_pb2 as metapb
-from splitbrain.cluster.rpc.node_names import Names
-from splitbrain.cluster.rpc.protobuf_fields import NO_NAMES, Codec, Field, class_of, codec_for
+from splitbrain.cluster.rpc.protobuf_fields import (
+    NO_NAMES,
+    Codec,
+    Field,
+    Names,
+    class_of,
+    codec_for,
+)
 
 _MODE_PREFIX = "a request of another kind was sent to a cluster in mode "
 _LIMIT_PATTERN = re.compile(r"limit of (\d+) bytes")

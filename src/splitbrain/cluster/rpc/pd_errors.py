@@ -20,8 +20,7 @@ import msgspec
 
 from splitbrain.cluster.messages import pd_types as e
 from splitbrain.cluster.rpc import pdpb_pb2 as pdpb
-from splitbrain.cluster.rpc.node_names import Names
-from splitbrain.cluster.rpc.protobuf_fields import Field
+from splitbrain.cluster.rpc.protobuf_fields import Field, Names
 
 DETAIL = "minitikv-error-bin"
 """Key of the trailing metadata with the exact error."""

@@ -22,12 +22,12 @@ from splitbrain.cluster.messages import pd as pd_stores
 from splitbrain.cluster.messages.region import Peer, Region
 from splitbrain.cluster.rpc import metapb_pb2 as metapb
 from splitbrain.cluster.rpc import pdpb_pb2 as pdpb
-from splitbrain.cluster.rpc.node_names import Names
 from splitbrain.cluster.rpc.pd_errors import ERROR_FIELD, LOOK_UP_ERROR_FIELD
 from splitbrain.cluster.rpc.protobuf_fields import (
     Codec,
     Field,
     Method,
+    Names,
     class_of,
     codec_for,
     constant,

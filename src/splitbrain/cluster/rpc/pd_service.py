@@ -22,7 +22,6 @@ from splitbrain.cluster.messages.pd_types import (
     StoreMeta,
 )
 from splitbrain.cluster.messages.region import REGION_ID, Peer, Region
-from splitbrain.cluster.rpc.node_names import Names
 from splitbrain.cluster.rpc.pd_errors import DETAIL, encode_detail, status_of
 from splitbrain.cluster.rpc.pd_methods import (
     IS_BOOTSTRAPPED,
@@ -32,7 +31,7 @@ from splitbrain.cluster.rpc.pd_methods import (
     with_cluster_id,
     with_target_peer,
 )
-from splitbrain.cluster.rpc.protobuf_fields import Method, UnsupportedMessage
+from splitbrain.cluster.rpc.protobuf_fields import Method, Names, UnsupportedMessage
 from splitbrain.cluster.rpc.tikv_service import CallNode, Warn, stream, unary
 
 # -- pdpb.PD -----------------------------------------------------------------------------------

@@ -26,8 +26,8 @@ from splitbrain.cluster import messages as m
 from splitbrain.cluster.messages.pd import GetClusterInfo
 from splitbrain.cluster.messages.txn import ListRecords
 from splitbrain.cluster.rpc import health_pb2 as health
-from splitbrain.cluster.rpc.node_names import Names
 from splitbrain.cluster.rpc.pd_service import PdService, StaticPd
+from splitbrain.cluster.rpc.protobuf_fields import Names
 from splitbrain.cluster.rpc.tikv_methods import METHODS
 from splitbrain.cluster.rpc.tikv_service import OwnService, TikvService, Warn, service, unary
 from splitbrain.cluster.rpc.transport import MAGIC, PeerTransport

@@ -35,11 +35,11 @@ from splitbrain.cluster.rpc import kvrpcpb_pb2 as kvrpcpb
 from splitbrain.cluster.rpc import metapb_pb2 as metapb
 from splitbrain.cluster.rpc import tikvpb_pb2 as tikvpb
 from splitbrain.cluster.rpc.errors import KEY_ERROR, error_field_for
-from splitbrain.cluster.rpc.node_names import Names
 from splitbrain.cluster.rpc.protobuf_fields import (
     Codec,
     Field,
     Method,
+    Names,
     UnsupportedMessage,
     class_of,
     codec_for,

@@ -17,8 +17,7 @@ import msgspec
 from splitbrain.cluster import messages as m
 from splitbrain.cluster.rpc import kvrpcpb_pb2 as kvrpcpb
 from splitbrain.cluster.rpc import tikvpb_pb2 as tikvpb
-from splitbrain.cluster.rpc.node_names import Names
-from splitbrain.cluster.rpc.protobuf_fields import Method, UnsupportedMessage
+from splitbrain.cluster.rpc.protobuf_fields import Method, Names, UnsupportedMessage
 from splitbrain.cluster.rpc.tikv_methods import METHODS, NO_TTL, refusal
 
 # -- gRPC handlers -----------------------------------------------------------------------------
