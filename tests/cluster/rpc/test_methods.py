@@ -31,7 +31,7 @@ from splitbrain.cluster.rpc import (
     tikvpb_pb2,
 )
 from splitbrain.cluster.rpc.errors import key_error_from_wire, key_error_to_wire
-from splitbrain.cluster.rpc.pd_errors import decode_detail, encode_detail, status_of
+from splitbrain.cluster.rpc.pd_methods import decode_detail, encode_detail, status_of
 from splitbrain.cluster.rpc.protobuf_fields import Method, Names, UnsupportedMessage
 from splitbrain.cluster.rpc.tikv_methods import METHODS
 

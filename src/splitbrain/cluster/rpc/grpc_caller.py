@@ -36,8 +36,7 @@ from splitbrain.cluster.messages import pd
 from splitbrain.cluster.messages.pd import PdStoreRequest
 from splitbrain.cluster.messages.region import ReplicaRead
 from splitbrain.cluster.rpc import pd_methods, tikv_methods
-from splitbrain.cluster.rpc.pd_errors import DETAIL, decode_detail
-from splitbrain.cluster.rpc.pd_methods import TSO
+from splitbrain.cluster.rpc.pd_methods import DETAIL, TSO, decode_detail
 from splitbrain.cluster.rpc.protobuf_fields import Method, Names, UnsupportedMessage
 from splitbrain.cluster.rpc.streams import BatchStream, Stream, TsoStream
 from splitbrain.cluster.rpc.tikv_service import OWN_PATH

@@ -22,12 +22,14 @@ from splitbrain.cluster.messages.pd_types import (
     StoreMeta,
 )
 from splitbrain.cluster.messages.region import REGION_ID, Peer, Region
-from splitbrain.cluster.rpc.pd_errors import DETAIL, encode_detail, status_of
 from splitbrain.cluster.rpc.pd_methods import (
+    DETAIL,
     IS_BOOTSTRAPPED,
     METHODS,
     REGION_HEARTBEAT,
     TSO,
+    encode_detail,
+    status_of,
     with_cluster_id,
     with_target_peer,
 )
