@@ -30,10 +30,9 @@ from splitbrain.cluster.rpc import (
     pdpb_pb2,
     tikvpb_pb2,
 )
-from splitbrain.cluster.rpc.errors import key_error_from_wire, key_error_to_wire
 from splitbrain.cluster.rpc.pd_methods import decode_detail, encode_detail, status_of
 from splitbrain.cluster.rpc.protobuf_fields import Method, Names, UnsupportedMessage
-from splitbrain.cluster.rpc.tikv_methods import METHODS
+from splitbrain.cluster.rpc.tikv_methods import METHODS, key_error_from_wire, key_error_to_wire
 
 NODES = ("n1", "n2", "n3")
 NAMES = Names(NODES, {node: f"{node}:1" for node in NODES})
