@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from splitbrain.cluster.storage.columns import Column
-from splitbrain.cluster.storage.merkle import ITEMS_MAX, Tree
+from splitbrain.cluster.store.hashes import ITEMS_MAX, Tree
 
 ITEMS = st.dictionaries(
     st.tuples(st.sampled_from(Column), st.integers(0, 90).map(lambda n: b"%d" % n)),

@@ -12,16 +12,115 @@ The tree is built in the turn that applies the entry, in time linear in the numb
 
 from __future__ import annotations
 
-from typing import Any
+from bisect import bisect_left
+from collections.abc import Iterable
+from hashlib import blake2b
+from typing import Any, NamedTuple
 
 from splitbrain.cluster.messages import RegionError, ServerIsBusy
 from splitbrain.cluster.mvcc.service import live_items
 from splitbrain.cluster.raft.types import Entry, Role
+from splitbrain.cluster.storage.columns import Column
 from splitbrain.cluster.storage.commands import ComputeHash, encode_command
-from splitbrain.cluster.storage.merkle import Tree
 from splitbrain.cluster.store import effects
 from splitbrain.cluster.store.effects import Emit
 from splitbrain.cluster.store.views import RegionView
+
+# -- the hash tree -----------------------------------------------------------------------------
+
+
+FAN_OUT = 16
+ITEMS_MAX = 16
+"""A node with more items does not have them."""
+
+Item = tuple[Column, bytes, bytes]
+"""Column, stored key, value."""
+
+_DIGITS = "0123456789abcdef"
+_HASH_BYTES = 16
+_AFTER_DIGITS = "g"
+"""Sorts after every digit."""
+
+
+class Node(NamedTuple):
+    """One node.
+
+    Attributes:
+        hash: the hash of all items below it.
+        item_count: the number of items below it.
+        branches: the hashes of its sixteen branches, by digit; "" for an empty one.
+        items: the items below it, if there are few.
+    """
+
+    hash: str
+    item_count: int
+    branches: tuple[str, ...]
+    items: tuple[Item, ...]
+
+
+class Tree:
+    """The tree of some items, built in n log n; a node is hashed when it is first requested."""
+
+    def __init__(self, items: Iterable[Item]) -> None:
+        sorted_items = sorted(
+            (_leaf_path(column, key), column, key, value) for column, key, value in items
+        )
+        self._leaf_paths = [path for path, *_ in sorted_items]
+        self._items: list[Item] = [
+            (column, key, value) for _, column, key, value in sorted_items
+        ]
+        self._hashes: dict[str, str] = {}
+
+    def __len__(self) -> int:
+        return len(self._items)
+
+    def node(self, path: str = "") -> Node:
+        """The node at ``path``, hex digits from the root down.
+
+        Raises:
+            ValueError: ``path`` has other characters than hex digits, or too many.
+        """
+        if not set(path) <= set(_DIGITS) or len(path) >= 2 * _HASH_BYTES:
+            raise ValueError(f"{path!r} is no path of a tree: up to 31 hex digits")
+        low, high = self._range(path)
+        is_small = high - low <= ITEMS_MAX
+        return Node(
+            self._hash(path),
+            high - low,
+            tuple(self._hash(path + digit) for digit in _DIGITS),
+            tuple(self._items[low:high]) if is_small else (),
+        )
+
+    def _range(self, path: str) -> tuple[int, int]:
+        leaf_paths = self._leaf_paths
+        return bisect_left(leaf_paths, path), bisect_left(leaf_paths, path + _AFTER_DIGITS)
+
+    def _hash(self, path: str) -> str:
+        cached = self._hashes.get(path)
+        if cached is None:
+            cached = self._hashes[path] = self._compute_hash(path)
+        return cached
+
+    def _compute_hash(self, path: str) -> str:
+        low, high = self._range(path)
+        if low == high:
+            return ""
+        digest = blake2b(digest_size=_HASH_BYTES)
+        if high - low > ITEMS_MAX:
+            for digit in _DIGITS:
+                digest.update(self._hash(path + digit).encode() + b";")
+            return digest.hexdigest()
+        for column, key, value in self._items[low:high]:
+            digest.update(b"%d %d %d " % (column, len(key), len(value)) + key + value)
+        return digest.hexdigest()
+
+
+def _leaf_path(column: Column, key: bytes) -> str:
+    return blake2b(b"%d " % column + key, digest_size=_HASH_BYTES).hexdigest()
+
+
+# -- consistency checks ------------------------------------------------------------------------
+
 
 TREES_MAX = 4
 """Maximum number of trees; those of older checks are dropped."""
