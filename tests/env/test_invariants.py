@@ -11,8 +11,8 @@ from splitbrain.cluster.pd import invariants as pd
 from splitbrain.cluster.pd.node import IdAllocator
 from splitbrain.cluster.raft.core import Raft
 from splitbrain.cluster.storage.columns import Column, Columns
+from splitbrain.cluster.store import invariants as states
 from splitbrain.cluster.store import invariants as stores
-from splitbrain.cluster.store import states
 from splitbrain.cluster.store.reads import SafeTimestamps
 from splitbrain.cluster.store.store import Store
 from splitbrain.contracts.spec import TestSpec

@@ -9,11 +9,16 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
+import msgspec
+
 from splitbrain.cluster.messages.region import Region
+from splitbrain.cluster.mvcc.service import live_items
 from splitbrain.cluster.raft.core import Raft
 from splitbrain.cluster.raft.invariants import GroupInvariants, Member
-from splitbrain.cluster.storage.commands import Batch, DataCommand, DeleteRange
+from splitbrain.cluster.storage.columns import Column, Columns
+from splitbrain.cluster.storage.commands import Batch, DataCommand, DeleteRange, execute
 from splitbrain.cluster.store.regions import members
+from splitbrain.cluster.store.views import RegionView
 from splitbrain.env.places import Agreement, Condition, Frontier, Mark, watched
 
 RAFT = GroupInvariants("", "region {}")
@@ -136,3 +141,75 @@ def note_answer(
         waiter is answered_waiter and entry_term == term for entry_term, waiter in proposed
     )
     WRONG_ANSWER.unless(is_own_write, (region_id,))
+
+
+# -- the state of replicas ---------------------------------------------------------------------
+
+
+STATE = Agreement(
+    "different-states",
+    "region {}: after entry {} a replica lacks writes, or has others than were made",
+)
+
+
+class _Table:
+    """The keys of all regions; ``is_partial``: some replicas have dropped ranges, others not yet."""
+
+    __slots__ = ("is_partial", "keys")
+
+    def __init__(self) -> None:
+        self.keys = Columns()
+        self.is_partial = False
+
+
+def _table() -> _Table | None:
+    """The table of the current simulation; None outside simulation, and when replicas may differ."""
+    visits = watched()
+    if visits is None:
+        return None
+    table = visits.shared("all keys", _Table)
+    return None if table.is_partial else table
+
+
+def note_command(view: RegionView, command: DataCommand) -> None:
+    """Apply a command to the table, as a replica is the first that has applied it."""
+    table, region = _table(), view.region
+    if table is None or region is None:
+        return
+    if isinstance(command, DeleteRange) and not command.end:
+        command = msgspec.structs.replace(command, end=region.end)
+    execute(table.keys, command)
+
+
+def compare_state(view: RegionView, index: int, *, is_first: bool) -> None:
+    """Compare a replica that has applied everything up to ``index``; ``is_first``: as the first."""
+    table, region, visits = _table(), view.region, watched()
+    if table is None or region is None or visits is None or visits.node in visits.damaged:
+        return
+    safe_point = view.safe_point
+    key = region.id, index, safe_point
+    merging = view.merging
+    if is_first and (merging is None or merging.prepare.index == index):
+        # Later, it may have been merged on another store, and the target may have written to its range.
+        STATE.state(key, _digest(table.keys, safe_point, region.start, region.end))
+    STATE.state(key, _digest(view.state, safe_point))
+
+
+def _digest(keys: Columns, safe_point: int, start: bytes = b"", end: bytes = b"") -> int:
+    """A hash of all keys in [start, end) without garbage, which each replica collects by itself."""
+    if safe_point:
+        return hash(
+            tuple(
+                item
+                for item in live_items(keys, safe_point)
+                if start <= item[1] and (not end or item[1] < end)
+            )
+        )
+    return hash(tuple(pair for column in Column for pair in keys.scan(column, start, end)))
+
+
+def forget_states() -> None:
+    """Stop comparing: a replica deletes a range without the others."""
+    table = _table()
+    if table is not None:
+        table.is_partial = True

@@ -73,6 +73,7 @@ from splitbrain.cluster.store import effects, invariants, places
 from splitbrain.cluster.store.changes import ChangeCommand, Changes
 from splitbrain.cluster.store.effects import Effect
 from splitbrain.cluster.store.hashes import Hashes
+from splitbrain.cluster.store.invariants import compare_state, forget_states, note_command
 from splitbrain.cluster.store.proposals import Proposals, Waiter
 from splitbrain.cluster.store.reads import Reads
 from splitbrain.cluster.store.regions import (
@@ -93,7 +94,6 @@ from splitbrain.cluster.store.replies import (
     required_replica,
     size_of,
 )
-from splitbrain.cluster.store.states import compare_state, forget_states, note_command
 from splitbrain.cluster.store.transactions import Transactions
 from splitbrain.cluster.store.views import RegionView
 
