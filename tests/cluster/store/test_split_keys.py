@@ -11,7 +11,7 @@ from splitbrain.cluster.mvcc.codec import encode_key, versioned
 from splitbrain.cluster.raft.types import Entry, EntryKind
 from splitbrain.cluster.storage.columns import Column, Columns
 from splitbrain.cluster.storage.commands import Batch, CompactLog, Put, encode_command
-from splitbrain.cluster.store.split_keys import middle_by_bytes, middle_by_keys, written_keys
+from splitbrain.cluster.store.regions import middle_by_bytes, middle_by_keys, written_keys
 
 VERSIONS = st.tuples(
     st.binary(max_size=2),

@@ -40,8 +40,7 @@ from splitbrain.cluster.store.effects import Wake
 from splitbrain.cluster.store.gc import Collector
 from splitbrain.cluster.store.peer import Peer
 from splitbrain.cluster.store.proposals import Callback
-from splitbrain.cluster.store.regions import first_region
-from splitbrain.cluster.store.split_keys import middle_key
+from splitbrain.cluster.store.regions import first_region, middle_key
 from splitbrain.cluster.store.views import StoreView
 
 PD_REPLIES = (

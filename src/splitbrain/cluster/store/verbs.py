@@ -34,8 +34,7 @@ from splitbrain.cluster.mvcc.codec import encode_key
 from splitbrain.cluster.raft.types import Role
 from splitbrain.cluster.store import effects
 from splitbrain.cluster.store.peer import Peer
-from splitbrain.cluster.store.regions import FIRST_REGION
-from splitbrain.cluster.store.split_keys import written_keys
+from splitbrain.cluster.store.regions import FIRST_REGION, written_keys
 
 Reply = dict[str, Any]
 Verb = Callable[[Peer, Mapping[str, Any]], Reply]
