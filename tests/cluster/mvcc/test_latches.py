@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from splitbrain.cluster.messages.key_errors import WaitForEntry
 from splitbrain.cluster.mvcc.concurrency_manager import Latches
-from splitbrain.cluster.mvcc.deadlock import WaitGraph, key_hash
+from splitbrain.cluster.store.deadlocks import WaitGraph, key_hash
 
 KEY_SETS = st.sets(st.sampled_from([b"a", b"b", b"c", b"d"]))
 
