@@ -53,8 +53,7 @@ from splitbrain.cluster.store import effects, places
 from splitbrain.cluster.store.changes import Changes
 from splitbrain.cluster.store.deadlocks import WAIT_MESSAGES, Deadlocks, Detector
 from splitbrain.cluster.store.effects import Effect
-from splitbrain.cluster.store.gc import Collector
-from splitbrain.cluster.store.pdlink import PD_REPLIES, PdLink
+from splitbrain.cluster.store.pdlink import PD_REPLIES, Collector, PdLink
 from splitbrain.cluster.store.peer import Peer
 from splitbrain.cluster.store.reads import Reads
 from splitbrain.cluster.store.regions import (
