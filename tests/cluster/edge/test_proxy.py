@@ -13,8 +13,7 @@ from pathlib import Path
 import pytest
 
 from splitbrain.cluster.edge import queue as queue_module
-from splitbrain.cluster.edge.core import Answer, Batch
-from splitbrain.cluster.edge.deliver import deliver
+from splitbrain.cluster.edge.core import Answer, Batch, deliver
 from splitbrain.cluster.edge.proxy import EdgeOptions, EdgeProxy
 from splitbrain.cluster.edge.queue import Queue
 from splitbrain.env.random import Random

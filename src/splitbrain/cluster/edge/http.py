@@ -30,8 +30,7 @@ from starlette.requests import Request
 from starlette.responses import PlainTextResponse, Response
 from starlette.routing import Route
 
-from splitbrain.cluster.edge.core import Action, key_bytes, key_text
-from splitbrain.cluster.edge.deliver import number_key
+from splitbrain.cluster.edge.core import Action, key_bytes, key_text, number_key
 from splitbrain.cluster.edge.proxy import EdgeProxy
 from splitbrain.errors import Definite, RequestError
 

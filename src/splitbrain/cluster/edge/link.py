@@ -8,8 +8,7 @@ from collections.abc import Callable, Sequence
 from splitbrain.cluster.client.options import TxnOptions
 from splitbrain.cluster.client.txn import Transaction
 from splitbrain.cluster.connection import Client, connect
-from splitbrain.cluster.edge.core import Answer, Batch, key_bytes
-from splitbrain.cluster.edge.deliver import deliver
+from splitbrain.cluster.edge.core import Answer, Batch, deliver, key_bytes
 from splitbrain.env.grpc_channels import Tls
 
 

@@ -9,8 +9,7 @@ import msgspec
 import pytest
 
 from splitbrain.checkers.verdict import Result
-from splitbrain.cluster.edge.core import Answer, Batch
-from splitbrain.cluster.edge.deliver import Keys, deliver, number_key
+from splitbrain.cluster.edge.core import Answer, Batch, Keys, deliver, number_key
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import Definite
 from splitbrain.runner import catalog as catalogs

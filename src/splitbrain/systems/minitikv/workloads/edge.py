@@ -20,8 +20,7 @@ from typing import Any, Final, Self
 import msgspec
 
 from splitbrain.checkers.transactions.evidence import Footprint
-from splitbrain.cluster.edge.core import Answer, Batch
-from splitbrain.cluster.edge.deliver import Keys, deliver
+from splitbrain.cluster.edge.core import Answer, Batch, Keys, deliver
 from splitbrain.cluster.edge.proxy import EdgeOptions, EdgeProxy
 from splitbrain.cluster.edge.queue import Queue
 from splitbrain.contracts.option import MOST, option
