@@ -9,7 +9,7 @@ once it is in a queue on disk.  Writes reach the cluster later, in order, and ta
     proxy    EdgeProxy: connects these with any cluster
 
 The workload ``edge`` runs proxies in simulation, where links fail and recover.  ``splitbrain edge``
-runs a real one, with HTTP as the interface for the device's program (``cluster.edge.http``).
+runs a real one, with HTTP as the interface for the device's program (``cluster.edge.server``).
 
 **Exactly once.**  Writes are numbered.  The transaction that applies them first reads the number of the
 last one that took effect, skips the writes up to it, and stores the new number together with their
