@@ -28,8 +28,7 @@ from starlette.routing import Route
 
 from splitbrain.cluster.client.options import TxnOptions
 from splitbrain.cluster.client.txn import Transaction
-from splitbrain.cluster.connection import Client, connect
-from splitbrain.cluster.discovery import is_address
+from splitbrain.cluster.connection import Client, connect, is_address
 from splitbrain.cluster.edge.core import (
     Action,
     Answer,

@@ -11,7 +11,7 @@ from splitbrain.cluster.client.options import ClientOptions, TxnOptions
 from splitbrain.cluster.client.raw import RawClient, RawOptions
 from splitbrain.cluster.client.region_client import RegionClient
 from splitbrain.cluster.client.txn import TxnClient
-from splitbrain.cluster.discovery import DiscoveredCluster, kind_of_keys
+from splitbrain.cluster.connection import DiscoveredCluster, kind_of_keys
 from splitbrain.cluster.messages.pd_types import StoreMeta
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.workload import Kv, Transactions

@@ -33,7 +33,7 @@ def endpoints_of(spec: TestSpec) -> tuple[str, ...]:
     Raises:
         RequestError: there are none, or one is invalid.
     """
-    from splitbrain.cluster.discovery import is_address
+    from splitbrain.cluster.connection import is_address
 
     addresses = addresses_in(RunOptions.of(spec).endpoints or "")
     for address in addresses:
@@ -81,7 +81,7 @@ class Tikv(System):
             HostError: no PD answers.
             RequestError: a TLS file is invalid.
         """
-        from splitbrain.cluster.discovery import discover
+        from splitbrain.cluster.connection import discover
         from splitbrain.env.grpc_channels import Tls
         from splitbrain.systems.tikv.running import RunningTikv
 
