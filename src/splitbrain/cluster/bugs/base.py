@@ -6,16 +6,62 @@ bug that was not detected from one that had no effect.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, ClassVar
 
 import msgspec
 
-from splitbrain.cluster.bugs.steps import Step
 from splitbrain.cluster.mvcc.service import Mvcc
 from splitbrain.cluster.raft.core import Raft
 from splitbrain.cluster.store.peer import Peer
 from splitbrain.cluster.store.reads import Reads
+
+# -- steps of directed schedules ---------------------------------------------------------------
+
+
+class Step(msgspec.Struct, frozen=True):
+    """A fault and its time; the fields are those of a line of ``faults.jsonl``."""
+
+    time_ns: int
+    f: str
+    id: str
+    targets: tuple[str, ...]
+    parameters: Mapping[str, Any]
+
+
+def scenes(scene: Callable[[float], Sequence[Step]], *begin_s: float) -> Sequence[Step]:
+    """The same scene at each of these times."""
+    return tuple(step for start_s in begin_s for step in scene(start_s))
+
+
+def at(
+    time_s: float,
+    f: str,
+    id: str = "",  # noqa: A002
+    *targets: str,
+    **parameters: Any,
+) -> Step:
+    return Step(round(time_s * 1e9), f, id, targets, parameters)
+
+
+def cut(time_s: float, id: str, *pairs: str) -> Step:  # noqa: A002
+    """Cut links such as ``n1-n2``, without a proof, whose probes would take too long."""
+    node_pairs = [pair.split("-") for pair in pairs]
+    links = [link for i, j in node_pairs for link in ([i, j], [j, i])]
+    return at(time_s, "start-partition", id, cut=links, proof=False)
+
+
+def heal(time_s: float, id: str) -> Step:  # noqa: A002
+    return at(time_s, "stop-partition", id)
+
+
+def campaign(time_s: float, node: str) -> Step:
+    return at(time_s, "start-admin", "", node, action="campaign")
+
+
+def transfer(time_s: float, to: str) -> Step:
+    return at(time_s, "start-admin", "", "leader", action="transfer-leader", to=to)
+
 
 PARTIAL_COMMIT = (
     "half-transaction",

@@ -16,8 +16,17 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from splitbrain.cluster.bugs.base import Finding, RaftBug
-from splitbrain.cluster.bugs.steps import Step, at, campaign, cut, heal, scenes, transfer
+from splitbrain.cluster.bugs.base import (
+    Finding,
+    RaftBug,
+    Step,
+    at,
+    campaign,
+    cut,
+    heal,
+    scenes,
+    transfer,
+)
 
 
 def _figure_8(begin_s: float) -> Sequence[Step]:

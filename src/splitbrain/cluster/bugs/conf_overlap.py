@@ -14,8 +14,18 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from splitbrain.cluster.bugs.base import Finding, RaftBug, SeededBug
-from splitbrain.cluster.bugs.steps import Step, at, campaign, cut, heal, scenes, transfer
+from splitbrain.cluster.bugs.base import (
+    Finding,
+    RaftBug,
+    SeededBug,
+    Step,
+    at,
+    campaign,
+    cut,
+    heal,
+    scenes,
+    transfer,
+)
 from splitbrain.cluster.messages.region import Region
 from splitbrain.cluster.store.changes import Changes, ConfChangeContext
 

@@ -13,8 +13,7 @@ Probe: locks that the safe point has passed.
 
 from __future__ import annotations
 
-from splitbrain.cluster.bugs.base import PARTIAL_COMMIT, CountedBug, Finding
-from splitbrain.cluster.bugs.steps import at
+from splitbrain.cluster.bugs.base import PARTIAL_COMMIT, CountedBug, Finding, at
 from splitbrain.cluster.client.gc import GarbageDriver
 
 

@@ -12,8 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from splitbrain.cluster.bugs.base import Finding, RaftBug
-from splitbrain.cluster.bugs.steps import Step, at, heal, scenes, transfer
+from splitbrain.cluster.bugs.base import Finding, RaftBug, Step, at, heal, scenes, transfer
 
 
 def _slow_answers(begin_s: float) -> Sequence[Step]:

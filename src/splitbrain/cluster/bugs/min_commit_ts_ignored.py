@@ -11,8 +11,7 @@ Probe: commits below ``min_commit_ts``.
 
 from __future__ import annotations
 
-from splitbrain.cluster.bugs.base import UNSTABLE_SNAPSHOT, Finding, MvccBug
-from splitbrain.cluster.bugs.steps import at
+from splitbrain.cluster.bugs.base import UNSTABLE_SNAPSHOT, Finding, MvccBug, at
 from splitbrain.cluster.mvcc.codec import Lock
 
 

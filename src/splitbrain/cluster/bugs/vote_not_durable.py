@@ -16,8 +16,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from splitbrain.cluster.bugs.base import Finding, RaftBug
-from splitbrain.cluster.bugs.steps import Step, at, campaign, cut, heal, scenes
+from splitbrain.cluster.bugs.base import Finding, RaftBug, Step, at, campaign, cut, heal, scenes
 from splitbrain.cluster.raft.types import Message, MessageKind
 
 

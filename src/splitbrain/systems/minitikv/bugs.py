@@ -8,8 +8,7 @@ from collections.abc import Mapping, Sequence
 import msgspec
 
 from splitbrain.cluster.bugs import all_bugs
-from splitbrain.cluster.bugs.base import SeededBug
-from splitbrain.cluster.bugs.steps import Step, at, cut, heal, scenes, transfer
+from splitbrain.cluster.bugs.base import SeededBug, Step, at, cut, heal, scenes, transfer
 from splitbrain.contracts.spec import ScheduledFault
 from splitbrain.contracts.system import Bug
 
