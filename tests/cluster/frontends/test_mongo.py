@@ -18,8 +18,7 @@ from pymongo.errors import DuplicateKeyError, ExecutionTimeout, OperationFailure
 
 from splitbrain.cluster.frontends.mongo import MongoServer
 from splitbrain.cluster.frontends.serving import ServerOptions
-from splitbrain.cluster.frontends.tables import Tables
-from splitbrain.cluster.frontends.transactions import Transactions
+from splitbrain.cluster.frontends.tables import Tables, Transactions
 from splitbrain.errors import Definite, Undetermined
 from tests.certificates import certificate
 

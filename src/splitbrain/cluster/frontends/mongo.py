@@ -41,8 +41,7 @@ from splitbrain.cluster.frontends.mql.values import DOCUMENT_BYTES_MAX
 from splitbrain.cluster.frontends.refusals import CONFLICTS, MALFORMED, SqlError
 from splitbrain.cluster.frontends.scram import Login, Password
 from splitbrain.cluster.frontends.sockets import streams
-from splitbrain.cluster.frontends.tables import Table, Tables
-from splitbrain.cluster.frontends.transactions import Transactions, purge
+from splitbrain.cluster.frontends.tables import Table, Tables, Transactions, purge
 from splitbrain.errors import Definite, Undetermined
 
 _MECHANISM: Final = "SCRAM-SHA-256"

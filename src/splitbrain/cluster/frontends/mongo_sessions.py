@@ -23,8 +23,7 @@ from splitbrain.cluster.frontends.collections import Reply
 from splitbrain.cluster.frontends.mongo_fields import WRITES, Command
 from splitbrain.cluster.frontends.mql.errors import INVALID_OPTIONS, MongoError, Unsupported
 from splitbrain.cluster.frontends.mql.values import encoded
-from splitbrain.cluster.frontends.tables import Row, Tables
-from splitbrain.cluster.frontends.transactions import SNAPSHOT, Transactions
+from splitbrain.cluster.frontends.tables import SNAPSHOT, Row, Tables, Transactions
 from splitbrain.errors import Definite
 
 Statement: TypeAlias = Callable[[Tables], Awaitable[Reply]]

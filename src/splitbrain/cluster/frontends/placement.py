@@ -12,8 +12,7 @@ from collections.abc import Awaitable, Callable, Collection, Iterable
 from typing import Final, TypeAlias
 
 from splitbrain.cluster import Client
-from splitbrain.cluster.frontends.tables import Span, Table, Tables
-from splitbrain.cluster.frontends.transactions import Transactions
+from splitbrain.cluster.frontends.tables import Span, Table, Tables, Transactions
 from splitbrain.cluster.mvcc.codec import encode_key
 from splitbrain.errors import Definite, Undetermined
 

@@ -40,11 +40,12 @@ from splitbrain.cluster.frontends.sql.variables import (
     Variables,
     canonical_name,
 )
-from splitbrain.cluster.frontends.tables import Name, Tables
-from splitbrain.cluster.frontends.transactions import (
+from splitbrain.cluster.frontends.tables import (
     READ_COMMITTED,
     SERIALIZABLE,
     SNAPSHOT,
+    Name,
+    Tables,
     Transactions,
     purge,
 )
