@@ -18,7 +18,7 @@ from splitbrain.cluster.frontends.sockets import Converse, listening
 from splitbrain.errors import NotInstalled, RequestError
 
 if TYPE_CHECKING:
-    from splitbrain.cluster.frontends.placement import Labels, Rules
+    from splitbrain.cluster.frontends.tables import Labels, Rules
 
 
 PASSWORD: Final = "SPLITBRAIN_PASSWORD"  # noqa: S105 - the name of a variable
@@ -149,7 +149,7 @@ async def serving(
                 listening(options.host, options.mongo, server.serve)
             )
         if labels and tell is not None:
-            from splitbrain.cluster.frontends.placement import keep_placed
+            from splitbrain.cluster.frontends.tables import keep_placed
 
             placement_task = asyncio.create_task(keep_placed(client, labels, tell))
             stack.callback(placement_task.cancel)

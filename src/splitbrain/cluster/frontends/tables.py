@@ -28,9 +28,11 @@ True
 
 from __future__ import annotations
 
+import asyncio
 import base64
+import contextlib
 import time
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from datetime import UTC, datetime
 from typing import Any, Final, Literal, TypeAlias, TypeVar
 
@@ -41,7 +43,8 @@ from msgspec.structs import replace
 from splitbrain.cluster import Client, TxnOptions
 from splitbrain.cluster.client.txn import Transaction
 from splitbrain.cluster.client.txn_state import RETRYABLE
-from splitbrain.errors import Definite
+from splitbrain.cluster.mvcc.codec import encode_key
+from splitbrain.errors import Definite, Undetermined
 
 Row: TypeAlias = Mapping[str, Any]
 Name: TypeAlias = tuple[str, str]
@@ -457,3 +460,45 @@ async def purge(transactions: Transactions, table: Table) -> None:
 
     while await transactions.run(statement):
         pass
+
+
+# -- placement of rows -------------------------------------------------------------------------
+
+
+Labels: TypeAlias = Collection[tuple[str, str]]
+"""Names and values of labels."""
+Rules: TypeAlias = list[tuple[str, str, str, str]]
+"""For each range its start and end in hexadecimal, and the name and value of the label."""
+
+_COLUMN: Final = "region"
+_POLL_S: Final = 2.0
+"""A new leader of the placement driver has the rules after this time at most."""
+
+
+def rules_of(tables: Iterable[Table], labels: Labels) -> Rules:
+    """Where the rows of these tables belong."""
+    return [
+        (encode_key(span.start).hex(), encode_key(span.end).hex(), label, value)
+        for table in tables
+        if table.key[0].lower() == _COLUMN and table.columns
+        for label, value in sorted(labels)
+        for span in (Span.below(table.start([value])),)
+    ]
+
+
+async def keep_placed(
+    client: Client, labels: Labels, tell: Callable[[Rules], Awaitable[None]]
+) -> None:
+    """Send the rules to the placement driver periodically, until cancelled."""
+
+    async def read(tables: Tables) -> Rules:
+        return rules_of(await tables.all(), labels)
+
+    last_rules: Rules = []
+    while True:
+        with contextlib.suppress(Definite, Undetermined):
+            rules = await Transactions(client).run(read)
+            if rules or last_rules:
+                await tell(rules)
+                last_rules = rules
+        await asyncio.sleep(_POLL_S)
