@@ -17,6 +17,7 @@ from typing import Final
 from splitbrain.cluster import Client
 from splitbrain.cluster.frontends import messages
 from splitbrain.cluster.frontends.collections import COMMANDS, Reply
+from splitbrain.cluster.frontends.messages import Login, Password
 from splitbrain.cluster.frontends.mongo_fields import (
     WRITE_BATCH_MAX,
     WRITES,
@@ -39,7 +40,6 @@ from splitbrain.cluster.frontends.mql.errors import (
 )
 from splitbrain.cluster.frontends.mql.values import DOCUMENT_BYTES_MAX
 from splitbrain.cluster.frontends.refusals import CONFLICTS, MALFORMED, SqlError
-from splitbrain.cluster.frontends.scram import Login, Password
 from splitbrain.cluster.frontends.sockets import streams
 from splitbrain.cluster.frontends.tables import Table, Tables, Transactions, purge
 from splitbrain.errors import Definite, Undetermined
