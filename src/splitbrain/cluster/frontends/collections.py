@@ -8,8 +8,15 @@ from typing import Any, Final, TypeAlias
 
 import bson
 
-from splitbrain.cluster.frontends.document_rows import document_of, key_of, keys_of, row_of
-from splitbrain.cluster.frontends.documents import chosen, equal_ids, with_id
+from splitbrain.cluster.frontends.documents import (
+    chosen,
+    document_of,
+    equal_ids,
+    key_of,
+    keys_of,
+    row_of,
+    with_id,
+)
 from splitbrain.cluster.frontends.mongo_fields import WRITES, Command
 from splitbrain.cluster.frontends.mql.errors import (
     BAD_VALUE,

@@ -2,20 +2,37 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
-from typing import Any
+import contextlib
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any, Final
 
 import bson
 
+from splitbrain.cluster.frontends.columns import is_plain_key, stored
 from splitbrain.cluster.frontends.mql.errors import (
+    BAD_VALUE,
+    INVALID_DOCUMENT,
+    MongoError,
     Unsupported,
 )
 from splitbrain.cluster.frontends.mql.paths import compile_sort
 from splitbrain.cluster.frontends.mql.pipelines import compile_pipeline
 from splitbrain.cluster.frontends.mql.projections import compile_projection
 from splitbrain.cluster.frontends.mql.queries import compile_query, conjuncts
-from splitbrain.cluster.frontends.mql.updates import Update
-from splitbrain.cluster.frontends.mql.values import Document
+from splitbrain.cluster.frontends.mql.updates import Update, check_id_type
+from splitbrain.cluster.frontends.mql.values import (
+    DOCUMENT_BYTES_MAX,
+    Document,
+    as_integer,
+    depth_of,
+    encoded,
+    plain,
+    sort_key,
+    type_of,
+)
+from splitbrain.cluster.frontends.tables import Column, Row, Table
+
+# -- queries and updates -----------------------------------------------------------------------
 
 
 def chosen(
@@ -81,3 +98,106 @@ def equal_ids(query: Document) -> list[Any] | None:
             if not any(isinstance(value, bson.Regex) for value in values):
                 return list(values)
     return None
+
+
+# -- documents as rows -------------------------------------------------------------------------
+
+
+_TYPES: Final[Mapping[str, tuple[str, ...]]] = {
+    "integer": ("int", "long"),
+    "double": ("int", "long", "double"),
+    "text": ("string",),
+    "bytes": ("binData",),
+}
+_DEPTH_MAX: Final = 180
+_TOO_DEEP, _TOO_LARGE = 15, 10334
+
+
+def document_of(table: Table, row: Row) -> Document:
+    """The row as a document."""
+    if not table.columns:
+        document: Document = plain(row)
+        return document
+    key = {name: row[name] for name in table.key}
+    other_fields = {name: value for name, value in row.items() if name not in key}
+    return {"_id": key if len(key) > 1 else next(iter(key.values())), **other_fields}
+
+
+def row_of(table: Table, document: Document, previous: Document | None = None) -> Row:
+    """The document as a row; values that are unchanged since ``previous`` are not checked again.
+
+    Raises:
+        MongoError: the document cannot be stored, or the table has no such columns.
+        SqlError: a value does not fit.
+    """
+    if not table.columns:
+        _check_storable(document)
+        return document
+    key = document["_id"] if len(table.key) > 1 else {table.key[0]: document["_id"]}
+    if not isinstance(key, dict) or tuple(key) != table.key:
+        raise MongoError(
+            INVALID_DOCUMENT, f"_id must have the fields {', '.join(table.key)}, in this order"
+        )
+    names = [column.name for column in table.columns if column.name not in key]
+    for name in document:
+        if name not in names and name != "_id":
+            raise MongoError(
+                INVALID_DOCUMENT,
+                f"the table has no field {name!r:.60}; it has {', '.join(('_id', *names))}",
+            )
+    fields = {**document, **key}
+    old_fields = {} if previous is None else {**previous, **key}
+    row = {}
+    for column in table.columns:
+        value = fields.get(column.name, column.default)
+        is_valid = value is not None and encoded(value) in (
+            encoded(old_fields.get(column.name)),
+            encoded(column.default),
+        )
+        row[column.name] = value if is_valid else _stored_value(column, value)
+        if previous is None and column.name in key and not is_plain_key(column, value or ""):
+            raise Unsupported(f"the key {value!r:.60} in a column that is padded with spaces")
+    return row
+
+
+def _check_storable(document: Document) -> None:
+    check_id_type(document["_id"])
+    if depth_of(document) > _DEPTH_MAX:
+        raise MongoError(_TOO_DEEP, f"the document exceeds {_DEPTH_MAX} levels of nesting")
+    if len(bson.encode(document)) > DOCUMENT_BYTES_MAX:
+        raise Unsupported("a document of more than 16 MiB", code=_TOO_LARGE)
+    if bson.Timestamp(0, 0) in document.values():
+        raise Unsupported("an empty timestamp, which MongoDB replaces by the current time,")
+
+
+def _stored_value(column: Column, value: Any) -> Any:
+    """The value as SQL stores it, provided that it still equals the value that was given."""
+    if value is None or type_of(value) in _TYPES.get(column.kind, ()):
+        result = stored(column, bytes(value) if isinstance(value, bytes) else value)
+        if sort_key(result) == sort_key(value):
+            return result
+    raise MongoError(
+        INVALID_DOCUMENT, f"{column.name!r} takes {column.sql_type}, not {value!r:.60}"
+    )
+
+
+def keys_of(table: Table, ids: Sequence[Any]) -> list[bytes]:
+    """In ascending order, the keys at which documents with these values of ``_id`` can be."""
+    keys = set()
+    for value in ids:
+        is_compound = len(table.key) > 1 and isinstance(value, dict)
+        parts = [value.get(name) for name in table.key] if is_compound else [value]
+        integers = map(as_integer, parts)
+        with contextlib.suppress(ValueError):  # no document has such a key
+            keys.add(
+                table.start(p if n is None else n for p, n in zip(parts, integers, strict=True))
+            )
+    return sorted(keys)
+
+
+def key_of(table: Table, values: Sequence[Any]) -> bytes:
+    """The key of the row whose primary key has these values; MongoError if it cannot have them."""
+    try:
+        return table.start(values)
+    except ValueError as error:
+        raise Unsupported("this _id", str(error), BAD_VALUE) from None
