@@ -13,8 +13,8 @@ from splitbrain._compat.sql.trees import context_of, refuse_others, sql_of, tabl
 from splitbrain.cluster.frontends.refusals import unsupported
 from splitbrain.cluster.frontends.sql import definitions, schema, scope
 from splitbrain.cluster.frontends.sql import show as shows
+from splitbrain.cluster.frontends.sql.conditions import existing_table
 from splitbrain.cluster.frontends.sql.queries import Query
-from splitbrain.cluster.frontends.sql.rows import existing_table
 from splitbrain.cluster.frontends.sql.sessions import PLANS
 from splitbrain.cluster.frontends.sql.values import COLUMN, Type
 from splitbrain.cluster.frontends.tables import Column, Table, Tables

@@ -16,10 +16,14 @@ from splitbrain.cluster.frontends.columns import base_type
 from splitbrain.cluster.frontends.refusals import SqlError, unsupported
 from splitbrain.cluster.frontends.sql import arithmetic
 from splitbrain.cluster.frontends.sql.comparisons import order_of
-from splitbrain.cluster.frontends.sql.conditions import has_inexact_bound
+from splitbrain.cluster.frontends.sql.conditions import (
+    ALL,
+    Selection,
+    has_inexact_bound,
+    visible,
+)
 from splitbrain.cluster.frontends.sql.expressions import compiled
 from splitbrain.cluster.frontends.sql.matching import Part
-from splitbrain.cluster.frontends.sql.rows import ALL, Selection, visible
 from splitbrain.cluster.frontends.sql.scope import Context, Result, Scope, folded
 from splitbrain.cluster.frontends.sql.values import (
     ANY,

@@ -10,9 +10,9 @@ import msgspec
 from pymysql.constants import ER
 
 from splitbrain.cluster.frontends.refusals import SqlError, unsupported
+from splitbrain.cluster.frontends.sql.conditions import reject_system_database
 from splitbrain.cluster.frontends.sql.definitions import columns_of, pads
 from splitbrain.cluster.frontends.sql.matching import Part
-from splitbrain.cluster.frontends.sql.rows import reject_system_database
 from splitbrain.cluster.frontends.sql.scope import Context
 from splitbrain.cluster.frontends.tables import Name, Table, Tables
 

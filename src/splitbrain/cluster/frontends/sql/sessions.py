@@ -17,10 +17,10 @@ from splitbrain.cluster.frontends.refusals import (
     unsupported,
 )
 from splitbrain.cluster.frontends.sql import schema
+from splitbrain.cluster.frontends.sql.conditions import existing_table
 from splitbrain.cluster.frontends.sql.expressions import compiled
 from splitbrain.cluster.frontends.sql.matching import Part
 from splitbrain.cluster.frontends.sql.queries import Query
-from splitbrain.cluster.frontends.sql.rows import existing_table
 from splitbrain.cluster.frontends.sql.scope import Context, Result, Scope
 from splitbrain.cluster.frontends.sql.show import show_schema, show_variables
 from splitbrain.cluster.frontends.sql.statements import Delete, Insert, Update

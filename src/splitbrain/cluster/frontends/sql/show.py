@@ -11,8 +11,8 @@ from pymysql.constants import ER
 from splitbrain.cluster.frontends.columns import base_type, capacity
 from splitbrain.cluster.frontends.refusals import SqlError, unsupported
 from splitbrain.cluster.frontends.sql.comparisons import truth
+from splitbrain.cluster.frontends.sql.conditions import existing_table
 from splitbrain.cluster.frontends.sql.expressions import compiled
-from splitbrain.cluster.frontends.sql.rows import existing_table
 from splitbrain.cluster.frontends.sql.schema import FIRST_DATABASE, has_database, name_of
 from splitbrain.cluster.frontends.sql.scope import Context, Result, Scope, folded, type_of
 from splitbrain.cluster.frontends.sql.strings import like
