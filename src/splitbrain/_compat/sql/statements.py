@@ -11,7 +11,8 @@ from sqlglot import exp
 from splitbrain._compat.sql.expressions import plain
 from splitbrain._compat.sql.trees import context_of, refuse_others, sql_of, table_name
 from splitbrain.cluster.frontends.refusals import unsupported
-from splitbrain.cluster.frontends.sql import definitions, schema, scope
+from splitbrain.cluster.frontends.sql import schema, scope
+from splitbrain.cluster.frontends.sql import schema as definitions
 from splitbrain.cluster.frontends.sql import show as shows
 from splitbrain.cluster.frontends.sql.conditions import existing_table
 from splitbrain.cluster.frontends.sql.queries import Query

@@ -9,12 +9,228 @@ from typing import Final
 import msgspec
 from pymysql.constants import ER
 
-from splitbrain.cluster.frontends.refusals import SqlError, unsupported
+from splitbrain.cluster.frontends.columns import BLOB_BYTES, capacity, is_plain_key, stored
+from splitbrain.cluster.frontends.refusals import NO_PRIMARY_KEY, SqlError, unsupported
 from splitbrain.cluster.frontends.sql.conditions import reject_system_database
-from splitbrain.cluster.frontends.sql.definitions import columns_of, pads
+from splitbrain.cluster.frontends.sql.expressions import compiled
 from splitbrain.cluster.frontends.sql.matching import Part
-from splitbrain.cluster.frontends.sql.scope import Context
-from splitbrain.cluster.frontends.tables import Name, Table, Tables
+from splitbrain.cluster.frontends.sql.scope import Context, Scope, folded
+from splitbrain.cluster.frontends.sql.syntax import tree_of
+from splitbrain.cluster.frontends.sql.values import Expression, displayed
+from splitbrain.cluster.frontends.tables import Column, Name, Table, Tables
+
+# -- columns and options of CREATE TABLE -------------------------------------------------------
+
+
+BITS: Final = {"tinyint": 8, "smallint": 16, "mediumint": 24, "int": 32, "bigint": 64}
+_SYNONYMS: Final = {
+    "integer": "int",
+    "int1": "tinyint",
+    "int2": "smallint",
+    "int4": "int",
+    "int8": "bigint",
+    "float4": "float",
+    "float8": "double",
+    "real": "double",
+    "character": "char",
+    "char varying": "varchar",
+    "character varying": "varchar",
+}
+_PADS: Final = {"utf8mb4_bin": True, "utf8mb4_nopad_bin": False, "utf8mb4_0900_bin": False}
+_LENGTHS_MAX: Final = {"char": 255, "binary": 255, "varchar": 16383, "varbinary": 65532}
+_KEY_BYTES_MAX: Final = 3072
+_KEY_COLUMNS_MAX: Final = 32
+_ROW_BYTES_MAX: Final = 65535
+_INLINE_BYTES_MAX: Final = 8000
+_COLUMNS_MAX: Final = 1000
+_COMMENT_CHARACTERS_MAX: Final = 1024
+
+
+def pads(part: Part, *, inherited: bool) -> bool:
+    """Whether the collation of a column, table or database ignores trailing spaces.
+
+    Raises:
+        SqlError: its character set or collation is not supported.
+    """
+    charset, collation = part.text("charset").lower(), part.text("collation").lower()
+    if len(part.all("charset")) > 1 or len(part.all("collation")) > 1:
+        raise unsupported("more than one character set or collation", "specify one")
+    if charset not in ("", "utf8mb4"):
+        raise unsupported(f"the character set {charset!r:.40}", "use utf8mb4")
+    if collation and collation not in _PADS:
+        raise unsupported(f"the collation {collation!r:.40}", f"use one of {', '.join(_PADS)}")
+    return _PADS[collation] if collation else inherited and not charset
+
+
+def _is_common_encoding(root: Part) -> bool:
+    """Whether a table's character set and collation are valid; without text, they have no effect."""
+    options = [*root.all("charset"), *root.all("collation")]
+    text = " ".join(option.tokens[0].value.lower() for option in options)
+    return any(
+        text in (charset, f"{charset}_{rules}", f"{charset} {charset}_{rules}")
+        for charset in ("utf8mb4", "utf8mb3", "utf8", "latin1", "ascii")
+        for rules in ("bin", "general_ci")
+    )
+
+
+def columns_of(context: Context, *, database_pads: bool) -> tuple[list[str], list[Column]]:
+    """The primary key and the columns of a CREATE TABLE.
+
+    Raises:
+        SqlError: it is invalid or not supported.
+    """
+    root = context.statement.root
+    for engine in root.all("engine"):
+        if engine.tokens[0].value.lower() != "innodb":
+            raise unsupported(f"the engine {engine.tokens[0].value!r:.40}", "omit ENGINE")
+    parts = root.all("column")
+    has_text = any(_typed_column(part).kind == "text" for part in parts)
+    table_pads = (has_text or not _is_common_encoding(root)) and pads(
+        root, inherited=database_pads
+    )
+    for part in (root, *parts):
+        if len(part.text("comment")) > _COMMENT_CHARACTERS_MAX:
+            raise unsupported(f"a comment of more than {_COMMENT_CHARACTERS_MAX} characters")
+    columns = [_column(part, context, table_pads=table_pads) for part in parts]
+    keys = [[part.text("column_name")] for part in parts if part.get("primary")]
+    keys += [
+        [name.tokens[0].value for name in key.all("key_column")] for key in root.all("key")
+    ]
+    if not keys:
+        raise SqlError(
+            NO_PRIMARY_KEY, "a table without a primary key is not supported; add a PRIMARY KEY"
+        )
+    by_name = {folded(column.name): column for column in columns}
+    key_columns = [
+        by_name[folded(name)] for key in keys for name in key if folded(name) in by_name
+    ]
+    _check_limits(columns, key_columns)
+    if len(by_name) < len(columns):
+        raise SqlError(ER.DUP_FIELDNAME, "Two columns have the same name")
+    if len(keys) > 1:
+        raise SqlError(ER.MULTIPLE_PRI_KEY, "Multiple primary key defined")
+    for name in keys[0]:
+        if folded(name) not in by_name:
+            raise SqlError(ER.KEY_COLUMN_DOES_NOT_EXITS, f"Key column '{name}' doesn't exist")
+    return [column.name for column in key_columns], columns
+
+
+def _column(part: Part, context: Context, *, table_pads: bool) -> Column:
+    column = _typed_column(part)
+    if column.kind != "text" and part.get("collation"):
+        raise unsupported(f"COLLATE for the type {column.sql_type}", "omit it")
+    if len(part.all("null")) > 1 or len(part.all("default")) > 1:
+        raise unsupported(f"a repeated attribute of the column '{column.name}'", "specify one")
+    column = msgspec.structs.replace(
+        column,
+        nullable=part.text("null").upper() != "NOT NULL",
+        pads=column.kind == "text" and pads(part, inherited=table_pads),
+    )
+    default = part.get("default")
+    if default is None:
+        return column
+    value = compiled(tree_of(default), Scope(context=context))
+    try:
+        result = stored(column, value.evaluate({}), value.type)
+    except SqlError as error:
+        raise unsupported(f"the default value of '{column.name}'", error.message) from None
+    if isinstance(result, str) and displayed(value.type, value.evaluate({})) != result.encode():
+        raise unsupported(f"the default value of '{column.name}'", "remove its trailing spaces")
+    if result is None and part.get("primary"):
+        raise unsupported("DEFAULT NULL in a primary key", "omit it")
+    if isinstance(result, str | bytes) and capacity(column)[1]:
+        column = msgspec.structs.replace(column, default_sql=_default_sql(default, value))
+    return msgspec.structs.replace(column, default=result)
+
+
+def _default_sql(default: Part, value: Expression) -> str:
+    """How DESCRIBE shows the default of a TEXT or BLOB, unless it is a plain string."""
+    token = next(token for token in reversed(default.tokens) if token.key != ")")
+    if token.kind == "string" and token.prefix:
+        raise unsupported("a character set before the default of a TEXT or BLOB", "omit it")
+    if token.kind == "hex":
+        digits = token.value.hex()
+        return f"0x{digits}" if value.type.is_hex else f"X'{digits}'"
+    if value.type.kind == "double":
+        return f"-{token.value}" if value.evaluate({}) < 0 else str(token.value)
+    return displayed(value.type, value.evaluate({})).decode() if value.type.is_number else ""
+
+
+def _typed_column(part: Part) -> Column:
+    """The column with its type, and the range of its values."""
+    name, type_name = part.text("column_name"), part.text("type").lower()
+    type_name = _SYNONYMS.get(type_name, type_name)
+    length = int(part.text("length")) if part.get("length") else None
+    if type_name in ("bool", "boolean"):
+        type_name, length = "tinyint", 1
+    if type_name in ("float", "double"):
+        return Column(
+            name=name, kind="double", sql_type=type_name, is_float=type_name == "float"
+        )
+    is_text = type_name.endswith(("char", "text"))
+    is_blob = type_name.endswith(("text", "blob"))
+    if length is not None and length > _LENGTHS_MAX.get(
+        type_name, 2**30 - 1 if is_blob else 255
+    ):
+        raise unsupported(
+            f"the type {type_name}({length})", "use a smaller length, TEXT or BLOB"
+        )
+    if type_name in BITS:
+        bits, unsigned = BITS[type_name], bool(part.get("unsigned"))
+        end = min(2**bits, 2**63) if unsigned else 2 ** (bits - 1)
+        sql_type = type_name + (f"({length})" if length else "") + " unsigned" * unsigned
+        between = (0 if unsigned else -end, end - 1)
+        return Column(name=name, kind="integer", sql_type=sql_type, between=between)
+    if is_blob and length:
+        size = length * (4 if is_text else 1)
+        type_name = (
+            next(prefix for prefix in BLOB_BYTES if size <= BLOB_BYTES[prefix]) + type_name
+        )
+    length = 0 if is_blob else 1 if length is None else length
+    return Column(
+        name=name,
+        kind="text" if is_text else "bytes",
+        sql_type=type_name if is_blob else f"{type_name}({length})",
+        length=length,
+    )
+
+
+def _size(column: Column) -> int:
+    """An upper bound of the bytes that MariaDB reserves for a column in a row or key."""
+    if column.kind in ("integer", "double"):
+        return 8
+    return 12 if capacity(column)[1] else column.length * (4 if column.kind == "text" else 1)
+
+
+def _check_limits(columns: Sequence[Column], key: Sequence[Column]) -> None:
+    for column in key:
+        if column.kind == "double" or (column.kind != "integer" and not column.length):
+            raise unsupported(
+                f"the type {column.sql_type} in a primary key",
+                "use integers, CHAR, VARCHAR, BINARY or VARBINARY",
+            )
+        if column.default is not None and not is_plain_key(column, column.default):
+            raise unsupported(f"the default value of '{column.name}' in a primary key")
+    if len(set(key)) < len(key):
+        raise unsupported("a repeated column in a primary key", "list each column once")
+    if len(key) > _KEY_COLUMNS_MAX or sum(map(_size, key)) > _KEY_BYTES_MAX:
+        raise unsupported(
+            f"a primary key of more than {_KEY_BYTES_MAX} bytes or {_KEY_COLUMNS_MAX} columns",
+            "a character counts as 4 bytes",
+        )
+    sizes = [_size(column) + 3 for column in columns]
+    if (
+        len(columns) > _COLUMNS_MAX
+        or sum(sizes) > _ROW_BYTES_MAX
+        or sum(max(size, 21) if size < 259 else 21 for size in sizes) > _INLINE_BYTES_MAX
+    ):
+        raise unsupported(
+            "a row beyond InnoDB's size limits", "use fewer columns, TEXT or BLOB"
+        )
+
+
+# -- CREATE and DROP ---------------------------------------------------------------------------
+
 
 FIRST_DATABASE: Final = "test"
 """It exists from the start, as in a new MariaDB."""
