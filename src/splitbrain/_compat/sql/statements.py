@@ -13,7 +13,7 @@ from splitbrain._compat.sql.trees import context_of, refuse_others, sql_of, tabl
 from splitbrain.cluster.frontends.refusals import unsupported
 from splitbrain.cluster.frontends.sql import schema, scope
 from splitbrain.cluster.frontends.sql import schema as definitions
-from splitbrain.cluster.frontends.sql import show as shows
+from splitbrain.cluster.frontends.sql import schema as shows
 from splitbrain.cluster.frontends.sql.conditions import existing_table
 from splitbrain.cluster.frontends.sql.queries import Query
 from splitbrain.cluster.frontends.sql.sessions import PLANS

@@ -21,8 +21,8 @@ from splitbrain.cluster.frontends.sql.conditions import existing_table
 from splitbrain.cluster.frontends.sql.expressions import compiled
 from splitbrain.cluster.frontends.sql.matching import Part
 from splitbrain.cluster.frontends.sql.queries import Query
+from splitbrain.cluster.frontends.sql.schema import show_schema, show_variables
 from splitbrain.cluster.frontends.sql.scope import Context, Result, Scope
-from splitbrain.cluster.frontends.sql.show import show_schema, show_variables
 from splitbrain.cluster.frontends.sql.statements import Delete, Insert, Update
 from splitbrain.cluster.frontends.sql.syntax import Statement, tree_of
 from splitbrain.cluster.frontends.sql.values import (
