@@ -15,7 +15,6 @@ from splitbrain.cluster.frontends.mql.errors import (
     MongoError,
     Unsupported,
 )
-from splitbrain.cluster.frontends.mql.paths import compile_sort
 from splitbrain.cluster.frontends.mql.pipelines import compile_pipeline
 from splitbrain.cluster.frontends.mql.projections import compile_projection
 from splitbrain.cluster.frontends.mql.queries import compile_query, conjuncts
@@ -24,6 +23,7 @@ from splitbrain.cluster.frontends.mql.values import (
     DOCUMENT_BYTES_MAX,
     Document,
     as_integer,
+    compile_sort,
     depth_of,
     encoded,
     plain,

@@ -15,9 +15,16 @@ from splitbrain.cluster.frontends.mql.functions import (
     check_type,
     format_date,
 )
-from splitbrain.cluster.frontends.mql.paths import Path, parse_path, walk
 from splitbrain.cluster.frontends.mql.patterns import compile_pattern
-from splitbrain.cluster.frontends.mql.values import MISSING, Document, is_null, is_true
+from splitbrain.cluster.frontends.mql.values import (
+    MISSING,
+    Document,
+    Path,
+    is_null,
+    is_true,
+    parse_path,
+    walk,
+)
 
 Variables: TypeAlias = Mapping[str, Any]
 Scope: TypeAlias = frozenset[str]

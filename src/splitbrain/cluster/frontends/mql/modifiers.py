@@ -19,18 +19,20 @@ from splitbrain.cluster.frontends.mql.errors import (
     bad_operand,
 )
 from splitbrain.cluster.frontends.mql.expressions import named_arguments, or_null
-from splitbrain.cluster.frontends.mql.paths import Path, parse_sort, walk
 from splitbrain.cluster.frontends.mql.queries import Predicate, compile_query, has_operators
 from splitbrain.cluster.frontends.mql.values import (
     MISSING,
+    Path,
     SortKey,
     as_integer,
     distinct,
     encoded,
     integer_operand,
     is_number,
+    parse_sort,
     sort_key,
     type_of,
+    walk,
 )
 
 Modifier: TypeAlias = Callable[[Any], Any]

@@ -16,19 +16,22 @@ from splitbrain.cluster.frontends.mql.expressions import (
     or_null,
 )
 from splitbrain.cluster.frontends.mql.functions import SUMMARIES
-from splitbrain.cluster.frontends.mql.paths import Path, compile_sort, parse_path, walk
 from splitbrain.cluster.frontends.mql.projections import compile_projection
 from splitbrain.cluster.frontends.mql.queries import compile_query
 from splitbrain.cluster.frontends.mql.values import (
     MISSING,
     Document,
+    Path,
     SortKey,
+    compile_sort,
     distinct,
     encoded,
     integer_operand,
     is_null,
     is_number,
+    parse_path,
     sort_key,
+    walk,
 )
 
 Stage: TypeAlias = Callable[[list[Document]], list[Document]]

@@ -12,14 +12,15 @@ from splitbrain.cluster.frontends.mql.errors import (
     not_among,
 )
 from splitbrain.cluster.frontends.mql.expressions import compile_expression
-from splitbrain.cluster.frontends.mql.paths import Path, parse_path
 from splitbrain.cluster.frontends.mql.queries import compile_item_query
 from splitbrain.cluster.frontends.mql.values import (
     MISSING,
     Document,
+    Path,
     integer_operand,
     is_number,
     is_true,
+    parse_path,
 )
 
 

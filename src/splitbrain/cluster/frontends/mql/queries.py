@@ -18,15 +18,17 @@ from splitbrain.cluster.frontends.mql.errors import (
 )
 from splitbrain.cluster.frontends.mql.expressions import compile_expression, or_null
 from splitbrain.cluster.frontends.mql.functions import COMPARISONS
-from splitbrain.cluster.frontends.mql.paths import DBREF_FIELDS, candidates, parse_path
 from splitbrain.cluster.frontends.mql.patterns import compile_pattern
 from splitbrain.cluster.frontends.mql.values import (
+    DBREF_FIELDS,
     MISSING,
     NUMBERS,
     Document,
     as_integer,
+    candidates,
     integer_operand,
     is_true,
+    parse_path,
     sort_key,
     type_of,
 )

@@ -22,16 +22,20 @@ from splitbrain.cluster.frontends.mql.errors import (
     not_among,
 )
 from splitbrain.cluster.frontends.mql.modifiers import MODIFIERS, Modifier
-from splitbrain.cluster.frontends.mql.paths import Path, array_index, overlap, parse_path, walk
 from splitbrain.cluster.frontends.mql.queries import compile_query, conjuncts, has_operators
 from splitbrain.cluster.frontends.mql.values import (
     MISSING,
     Document,
+    Path,
+    array_index,
     distinct,
     encoded,
+    overlap,
+    parse_path,
     plain,
     sort_key,
     type_of,
+    walk,
 )
 
 _PADDING_MAX: Final = 100_000
