@@ -13,9 +13,9 @@ from splitbrain.cluster.frontends.mql.functions import (
     ISO_FORMAT,
     call,
     check_type,
+    compile_pattern,
     format_date,
 )
-from splitbrain.cluster.frontends.mql.patterns import compile_pattern
 from splitbrain.cluster.frontends.mql.values import (
     MISSING,
     Document,
