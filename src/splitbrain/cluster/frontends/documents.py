@@ -15,8 +15,7 @@ from splitbrain.cluster.frontends.mql.errors import (
     MongoError,
     Unsupported,
 )
-from splitbrain.cluster.frontends.mql.pipelines import compile_pipeline
-from splitbrain.cluster.frontends.mql.projections import compile_projection
+from splitbrain.cluster.frontends.mql.pipelines import compile_pipeline, compile_projection
 from splitbrain.cluster.frontends.mql.queries import compile_query, conjuncts
 from splitbrain.cluster.frontends.mql.updates import Update, check_id_type
 from splitbrain.cluster.frontends.mql.values import (
