@@ -28,9 +28,8 @@ import msgspec
 import pytest
 
 from splitbrain.cluster.messages import PdRequest, key_errors, txn
-from splitbrain.cluster.messages import region as region_errors
 from splitbrain.cluster.messages.pd_types import StoreMeta
-from splitbrain.cluster.messages.region import Context, Epoch, Peer, Region
+from splitbrain.cluster.messages.region import Context, Epoch, Peer, Region, RegionError
 from splitbrain.cluster.mvcc.codec import TS_MAX
 
 MS = 1 << 18
@@ -41,7 +40,7 @@ KINDS = {
         txn.TxnRequest,
         txn.TxnAnswer,
         key_errors.TxnError,
-        region_errors.RegionError,
+        RegionError,
         PdRequest,
     )
     for kind in get_args(kinds)

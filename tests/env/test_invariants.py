@@ -11,7 +11,6 @@ from splitbrain.cluster.pd import invariants as pd
 from splitbrain.cluster.pd.node import IdAllocator
 from splitbrain.cluster.raft.core import Raft
 from splitbrain.cluster.storage.columns import Column, Columns
-from splitbrain.cluster.store import invariants as states
 from splitbrain.cluster.store import invariants as stores
 from splitbrain.cluster.store.reads import SafeTimestamps
 from splitbrain.cluster.store.store import Store
@@ -370,7 +369,7 @@ def test_a_condition_must_hold(visits):
 
 
 def test_reports_know_every_invariant_of_minitikv():
-    modules = stores, states, pd, mvcc
+    modules = stores, pd, mvcc
     declared = [value for module in modules for value in vars(module).values()]
     for groups in (stores.RAFT, pd.RAFT):
         declared += vars(groups).values()

@@ -13,7 +13,6 @@ import grpc.aio
 import pytest
 
 from splitbrain.cluster.messages import pd
-from splitbrain.cluster.messages import pd as pd_stores
 from splitbrain.cluster.messages.pd_types import (
     PdBusy,
     PdNotLeader,
@@ -66,10 +65,10 @@ async def ask(caller: GrpcCaller, request: Any) -> tuple[str, Any]:
 async def found(caller: GrpcCaller) -> str:
     """Found a cluster of one region on three stores; who leads PD."""
     stores = [StoreMeta(number, node) for number, node in enumerate(NODES, start=1)]
-    leader, answer = await ask(caller, pd_stores.Bootstrap(stores[0], REGION))
+    leader, answer = await ask(caller, pd.Bootstrap(stores[0], REGION))
     assert answer.error is None
     for store in stores[1:]:
-        _, answer = await ask(caller, pd_stores.PutStore(store))
+        _, answer = await ask(caller, pd.PutStore(store))
         assert answer.error is None
     return leader
 

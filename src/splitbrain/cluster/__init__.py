@@ -8,9 +8,11 @@
     messages   requests, replies, and messages between nodes
     client     the client
     rpc        TiKV's protocol over gRPC
+    frontends  MySQL's and MongoDB's protocols
     edge       proxies for devices with an unreliable link
     bugs       seeded bugs, which test splitbrain's checkers
-    factory    makes a node for any Env
+    factory    creates a node for any Env
+    node       the process of a real node
 
 The public names are those of the client as a library (see ``connection``).  They are loaded lazily, so
 that simulations do not load gRPC.

@@ -212,6 +212,10 @@ async def kind_of_keys(
 
     It follows from the bounds of regions, PD's safe point, or the keys themselves.
 
+    A TiKV (API V1) has transactional or raw keys.  They must not be mixed in one cluster: if a region
+    is split at a raw key, transactional clients cannot decode its bound, and garbage collection does
+    not know raw keys.
+
     Raises:
         Definite: the cluster does not answer.
     """

@@ -9,8 +9,7 @@ import pytest
 
 from splitbrain.cluster.client.backoff import Backoff, RetriesExhausted, RetryBudget
 from splitbrain.cluster.client.pd_client import PdClient, PdFailed
-from splitbrain.cluster.messages import pd
-from splitbrain.cluster.messages import pd_types as pd_errors
+from splitbrain.cluster.messages import pd, pd_types
 from splitbrain.env.random import Random
 
 from .scripted import NODES, Scripted
@@ -66,7 +65,7 @@ def test_the_leader_is_found() -> None:
             return pd.GetMembersReply((), "n3")
         if node == "n3":
             return pd.TsoReply(7, 1, 1)
-        return ConnectionError() if node == "n1" else pd.TsoReply(error=pd_errors.PdNotLeader())
+        return ConnectionError() if node == "n1" else pd.TsoReply(error=pd_types.PdNotLeader())
 
     members = Members(script)
     members.run(members.timestamp())
@@ -76,7 +75,7 @@ def test_the_leader_is_found() -> None:
 
 def test_a_named_leader_is_asked_at_once() -> None:
     def script(node: str, request: Any) -> Any:
-        refusal = pd.TsoReply(error=pd_errors.PdNotLeader("n2"))
+        refusal = pd.TsoReply(error=pd_types.PdNotLeader("n2"))
         return pd.TsoReply(7, 1, 1) if node == "n2" else refusal
 
     members = Members(script)
@@ -103,6 +102,6 @@ def test_who_waits_longest_for_a_timestamp_is_not_held_up_by_the_hasty() -> None
 
 
 def test_an_error_for_good_is_told() -> None:
-    members = Members(lambda node, request: pd.TsoReply(error=pd_errors.ClusterMismatch(1, 2)))
+    members = Members(lambda node, request: pd.TsoReply(error=pd_types.ClusterMismatch(1, 2)))
     with pytest.raises(PdFailed, match="pd-refused"):
         members.run(members.timestamp())

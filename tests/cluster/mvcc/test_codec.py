@@ -8,7 +8,6 @@ from hypothesis import strategies as st
 
 from splitbrain.cluster.messages.key_errors import LockKind
 from splitbrain.cluster.mvcc import codec
-from splitbrain.cluster.mvcc import codec as records
 
 KEYS = st.binary(max_size=20) | st.text("\0\1\xff", max_size=20).map(
     lambda s: s.encode("latin1")
@@ -62,12 +61,12 @@ def test_an_unbounded_range_is_not_encoded() -> None:
 
 
 def test_locks_and_records_come_back() -> None:
-    lock = records.Lock(
+    lock = codec.Lock(
         LockKind.PUT, b"p", 2**64 - 2, 5, b"v", 6, 7, 8, True, (b"s",), (9, 10), False
     )
-    assert records.decode_lock(records.encode_lock(lock)) == lock
-    record = records.WriteRecord(records.WriteKind.DELETE, 3, None, False, True, 77)
-    assert records.decode_record(records.encode_record(record)) == record
+    assert codec.decode_lock(codec.encode_lock(lock)) == lock
+    record = codec.WriteRecord(codec.WriteKind.DELETE, 3, None, False, True, 77)
+    assert codec.decode_record(codec.encode_record(record)) == record
     assert record.is_data
     assert record.is_commit
     assert [record.is_fenced(at) for at in (76, 77, 78)] == [False, True, True]

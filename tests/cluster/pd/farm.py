@@ -10,8 +10,7 @@ from random import Random
 
 import msgspec
 
-from splitbrain.cluster.messages import pd as pd_stores
-from splitbrain.cluster.messages import pd_types
+from splitbrain.cluster.messages import pd, pd_types
 from splitbrain.cluster.messages.pd import SetStoreState
 from splitbrain.cluster.messages.pd_types import PeerChangeKind, StoreState
 from splitbrain.cluster.messages.region import Epoch, Peer, PeerRole, Region
@@ -62,11 +61,11 @@ class Farm:
         for number in sorted(self.alive):
             labels = (("dc", f"dc{(number - 1) % dcs}"),) if dcs else ()
             meta = pd_types.StoreMeta(number, f"n{number}", labels=labels)
-            bootstrap = pd_stores.Bootstrap(meta, first_region)
+            bootstrap = pd.Bootstrap(meta, first_region)
             if not self.state.is_bootstrapped:
                 assert self.state.apply(Change(bootstrap)).error is None
             else:
-                self.state.apply(Change(pd_stores.PutStore(meta)))
+                self.state.apply(Change(pd.PutStore(meta)))
         self.size = 10 * MB
         self.replace_pd_leader()
 
@@ -98,7 +97,7 @@ class Farm:
                         r.peer_on(store_id) is not None for r in self.regions.values()
                     )
                     stats = pd_types.StoreStats(region_count=region_count)
-                    heartbeat = pd_stores.StoreHeartbeat(store_id, stats)
+                    heartbeat = pd.StoreHeartbeat(store_id, stats)
                     self.cluster.store_heartbeat(heartbeat, self.now_ns)
             for change in self.cluster.schedule(self.now_ns, self.allocate_ids):
                 assert isinstance(change, SetStoreState)
@@ -141,7 +140,7 @@ class Farm:
                 if lagging[peer.id] <= 0:
                     del lagging[peer.id]
         reply = self.cluster.region_heartbeat(
-            pd_stores.RegionHeartbeat(
+            pd.RegionHeartbeat(
                 region,
                 leader,
                 self.terms[region.id],

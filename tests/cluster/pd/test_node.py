@@ -5,8 +5,6 @@ from __future__ import annotations
 import pytest
 
 from splitbrain.cluster.messages import pd, pd_types
-from splitbrain.cluster.messages import pd as pd_gc
-from splitbrain.cluster.messages import pd_types as pd_errors
 from tests.cluster.scenes import parse
 
 
@@ -58,7 +56,7 @@ def test_a_leader_that_is_cut_off_allocates_no_timestamps(world):
     assert world.serving_members() == [leader]
     assert token not in world.replies
     world.run_ms(5000)
-    assert isinstance(world.replies[token].error, pd_errors.PdNotLeader)
+    assert isinstance(world.replies[token].error, pd_types.PdNotLeader)
 
 
 def test_a_successor_applies_all_before_it_serves(pd_world):
@@ -69,7 +67,7 @@ def test_a_successor_applies_all_before_it_serves(pd_world):
     world.run_ms(1000)
     world.jump(old_leader, 60)
     for number in range(5):
-        world.ask(old_leader, pd_gc.UpdateGcSafePoint(number))
+        world.ask(old_leader, pd.UpdateGcSafePoint(number))
     for _ in range(2):  # all timestamps that the current bound allows
         world.ask(old_leader, pd.Tso(pd_types.MAX_LOGICAL))
     token = world.ask(old_leader, pd.Tso())
@@ -125,17 +123,17 @@ def test_waiting_requests_are_refused_when_the_leader_is_cut_off(bootstrapped):
             pd.AllocId(5000),
         )
     ]
-    write_token = bootstrapped.ask(leader, pd_gc.UpdateGcSafePoint(5))
+    write_token = bootstrapped.ask(leader, pd.UpdateGcSafePoint(5))
     bootstrapped.run_ms(4000)
     for token in tokens:
-        assert isinstance(bootstrapped.replies[token].error, pd_errors.PdNotLeader)
+        assert isinstance(bootstrapped.replies[token].error, pd_types.PdNotLeader)
     assert write_token not in bootstrapped.replies  # it is in a log, and may still be committed
     bootstrapped.cut_links.clear()
     other = bootstrapped.leader()
     assert other != leader
     bootstrapped.run_ms(5000)
     assert bootstrapped.replies[write_token].error is not None  # another entry has its index
-    assert bootstrapped.call_leader(pd_gc.GetGcSafePoint()).safe_point == 0
+    assert bootstrapped.call_leader(pd.GetGcSafePoint()).safe_point == 0
 
 
 def test_a_write_that_a_snapshot_covers_is_undetermined(pd_world):
@@ -144,15 +142,15 @@ def test_a_write_that_a_snapshot_covers_is_undetermined(pd_world):
     assert world.call_leader(parse("Bootstrap 1 1")).error is None
     leader = world.leader()
     world.isolate(leader)
-    token = world.ask(leader, pd_gc.UpdateGcSafePoint(5))
+    token = world.ask(leader, pd.UpdateGcSafePoint(5))
     world.run_ms(4000)
-    assert world.call_leader(pd_gc.UpdateGcSafePoint(3)).error is None
+    assert world.call_leader(pd.UpdateGcSafePoint(3)).error is None
     world.stores[world.leader()].control("compact", {})
     world.run_ms(1000)
     world.cut_links.clear()
     assert world.run_ms(10_000, lambda: token in world.replies)
-    assert isinstance(world.replies[token].error, pd_errors.PdUndetermined)
-    assert world.call_leader(pd_gc.GetGcSafePoint()).safe_point == 3
+    assert isinstance(world.replies[token].error, pd_types.PdUndetermined)
+    assert world.call_leader(pd.GetGcSafePoint()).safe_point == 3
 
 
 def test_an_eviction_survives_a_change_of_leader(bootstrapped):
@@ -209,5 +207,5 @@ def test_requests_for_another_cluster_are_logged_once(world):
     leader = world.leader()
     for _ in range(5):
         reply = world.call(leader, pd.Tso(cluster_id=7))
-        assert reply.error == pd_errors.ClusterMismatch(7, 1)
+        assert reply.error == pd_types.ClusterMismatch(7, 1)
     assert len(lines_with(world, leader, "pd: refused a Tso for cluster 7; this is 1")) == 1

@@ -13,7 +13,7 @@ import pytest
 from splitbrain.cluster import messages as m
 from splitbrain.cluster.messages import txn
 from splitbrain.cluster.rpc import kvrpcpb_pb2 as kvrpcpb
-from splitbrain.cluster.rpc import tikv_service as batch_service
+from splitbrain.cluster.rpc import tikv_service
 from splitbrain.cluster.rpc import tikvpb_pb2 as tikvpb
 from splitbrain.cluster.rpc.grpc_caller import GrpcCaller
 from splitbrain.cluster.rpc.tikv_service import service, stream
@@ -138,7 +138,7 @@ def test_many_requests_are_answered_once_each_in_few_frames(kit: Any) -> None:
         responses = await client.take(1000)
         for number in numbers:
             assert responses[number] == value(b"%d" % number)
-        assert 1000 / batch_service.FRAME_ELEMENTS <= client.frames < 500
+        assert 1000 / tikv_service.FRAME_ELEMENTS <= client.frames < 500
 
     serve(kit, body, lambda request: m.RawGetReply(value=request.key))
 
@@ -193,7 +193,7 @@ def test_a_client_that_leaves_leaves_nothing_behind(kit: Any) -> None:
 def test_the_oldest_open_request_is_cancelled_if_there_are_too_many(
     kit: Any, monkeypatch: Any
 ) -> None:
-    monkeypatch.setattr(batch_service, "IN_FLIGHT", 3)
+    monkeypatch.setattr(tikv_service, "IN_FLIGHT", 3)
 
     async def body(client: Client, node: Any) -> None:
         for number in range(1, 6):
@@ -208,7 +208,7 @@ def test_the_oldest_open_request_is_cancelled_if_there_are_too_many(
 
 
 def test_a_client_that_does_not_read_is_not_read_from(kit: Any, monkeypatch: Any) -> None:
-    monkeypatch.setattr(batch_service, "IN_FLIGHT", 4)
+    monkeypatch.setattr(tikv_service, "IN_FLIGHT", 4)
 
     async def body(client: Client, node: Any) -> None:
         for number in range(60):

@@ -15,11 +15,16 @@ from hypothesis import strategies as st
 
 from splitbrain.cluster import messages as m
 from splitbrain.cluster.messages import key_errors, pd, pd_types, txn
-from splitbrain.cluster.messages import pd as pd_stores
-from splitbrain.cluster.messages import region as region_admin
 from splitbrain.cluster.messages.pd_types import ClusterMismatch, PdError, PdRegionNotFound
 from splitbrain.cluster.messages.raw import RawBatchRequest
-from splitbrain.cluster.messages.region import Peer, Region, ReplicaRead
+from splitbrain.cluster.messages.region import (
+    Peer,
+    Region,
+    RegionalRequest,
+    ReplicaRead,
+    SplitRegion,
+    SplitRegionReply,
+)
 from splitbrain.cluster.messages.txn import StoreSafeTs
 from splitbrain.cluster.rpc import (
     deadlock_pb2,
@@ -136,8 +141,8 @@ def with_leader(pd_region: pd_types.PdRegion) -> pd_types.PdRegion:
 SPECIAL[pd.Tso] = any_with(pd.Tso, number=0)  # used only between nodes
 SPECIAL[pd.AllocId] = any_with(pd.AllocId, count=7)  # at least one
 FOREIGN_STORE = pd_types.StoreMeta(4, "", "elsewhere:9", version="9")
-SPECIAL[pd_stores.PutStore] = any_with(pd_stores.PutStore, store=FOREIGN_STORE)
-SPECIAL[pd_stores.Bootstrap] = any_with(pd_stores.Bootstrap, store=FOREIGN_STORE, others=())
+SPECIAL[pd.PutStore] = any_with(pd.PutStore, store=FOREIGN_STORE)
+SPECIAL[pd.Bootstrap] = any_with(pd.Bootstrap, store=FOREIGN_STORE, others=())
 SPECIAL[pd_types.PdRegion] = any_with(pd_types.PdRegion, down=()).map(with_leader)
 
 
@@ -193,7 +198,7 @@ REPLIES: dict[Any, st.SearchStrategy[Any]] = {
     pd.GetStoreReply: st.builds(pd.GetStoreReply, any_of(pd_types.StoreMeta)),
     pd.GetClusterInfoReply: st.just(pd.GetClusterInfoReply()),
     pd.TsoReply: any_with(pd.TsoReply, error=None, number=0),
-    pd_stores.StoreHeartbeatReply: st.just(pd_stores.StoreHeartbeatReply()),
+    pd.StoreHeartbeatReply: st.just(pd.StoreHeartbeatReply()),
 }
 # Slow examples are no failures, as the machine may be busy.
 few_examples = settings(
@@ -294,7 +299,7 @@ def test_every_request_to_a_store_has_a_method() -> None:
         *typing.get_args(m.Request),
         *typing.get_args(RawBatchRequest),
         *typing.get_args(txn.TxnRequest),
-        *typing.get_args(region_admin.RegionalRequest),
+        *typing.get_args(RegionalRequest),
         StoreSafeTs,
     } - {txn.ListRecords}  # uses ``minitikv_service``
     unary = {"RawCas", "SplitRegion", "UnsafeDestroyRange", "StoreSafeTs"}
@@ -512,9 +517,9 @@ def test_messages_have_the_published_field_numbers() -> None:
 
 def test_old_clients_that_split_at_one_key_are_served() -> None:
     """They send a single key, and read the first and the last of the regions."""
-    method = METHODS[region_admin.SplitRegion]
+    method = METHODS[SplitRegion]
     wire = kvrpcpb_pb2.SplitRegionRequest(split_key=b"k")
     assert method.request.from_wire(wire, NAMES).keys == (b"k",)
-    reply = region_admin.SplitRegionReply(tuple(Region(number) for number in (7, 8, 1)))
+    reply = SplitRegionReply(tuple(Region(number) for number in (7, 8, 1)))
     response = method.reply.to_wire(reply, NAMES)
     assert (response.left.id, response.right.id) == (7, 1)

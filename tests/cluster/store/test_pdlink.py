@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 
 from splitbrain.cluster.messages import pd, txn
-from splitbrain.cluster.messages import pd as pd_stores
 from splitbrain.cluster.messages.pd_types import StepSplit, StoreState
 
 from .world import call_pd, count_equal_replicas, get, leading_store, put, split
@@ -101,7 +100,7 @@ def test_a_split_for_one_epoch_is_done_once(build):
 
     def tell(key):
         step = StepSplit((key,))
-        link.on_reply(pd_stores.RegionHeartbeatReply(region.id, region.epoch, step))
+        link.on_reply(pd.RegionHeartbeatReply(region.id, region.epoch, step))
 
     tell(b"005")
     peer = world.stores[name].peers[region.id]
@@ -203,7 +202,7 @@ def test_unexpected_replies_are_ignored(build):
     max_ts = world.stores[name].memory.max_ts
     link.on_reply(pd.TsoReply(1 << 40, 1, 1, number=link._tso_number + 1))
     assert (peer.transactions.max_ts_term, world.stores[name].memory.max_ts) == (0, max_ts)
-    reply = pd_stores.AskSplitReply()
+    reply = pd.AskSplitReply()
     link.on_reply(reply)  # there was no request
     world.run_ms(1000)
     assert peer.transactions.max_ts_term == peer.raft.term

@@ -9,8 +9,8 @@ import msgspec
 import pytest
 
 from splitbrain.cluster import messages as m
-from splitbrain.cluster.messages import region as region_admin
 from splitbrain.cluster.messages import txn
+from splitbrain.cluster.messages.region import UnsafeDestroyRange
 from splitbrain.cluster.messages.txn import Mutation, MutationKind
 from splitbrain.cluster.store.replies import ALL_READS, RAW_REQUESTS, REPLY, size_of
 
@@ -28,7 +28,7 @@ SAMPLES: dict[Any, tuple[Any, Any]] = {
 }
 """By type of a field with keys or values: a small value, and one with a thousand bytes in each."""
 LOGGED = sorted(
-    set(REPLY) - ALL_READS - {region_admin.UnsafeDestroyRange},
+    set(REPLY) - ALL_READS - {UnsafeDestroyRange},
     key=lambda request: request.__name__,
 )
 

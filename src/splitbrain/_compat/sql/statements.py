@@ -12,8 +12,6 @@ from splitbrain._compat.sql.expressions import plain
 from splitbrain._compat.sql.trees import context_of, refuse_others, sql_of, table_name
 from splitbrain.cluster.frontends.refusals import unsupported
 from splitbrain.cluster.frontends.sql import schema, scope
-from splitbrain.cluster.frontends.sql import schema as definitions
-from splitbrain.cluster.frontends.sql import schema as shows
 from splitbrain.cluster.frontends.sql.conditions import existing_table
 from splitbrain.cluster.frontends.sql.queries import Query
 from splitbrain.cluster.frontends.sql.sessions import PLANS
@@ -61,7 +59,7 @@ def select_values(node: exp.Expr) -> Result:
 def columns_of(create: exp.Create) -> tuple[tuple[str, ...], tuple[Column, ...]]:
     """The primary key and the columns of a CREATE TABLE."""
     context = context_of(sql_of(create), "", "create_table")
-    key, columns = definitions.columns_of(context, database_pads=False)
+    key, columns = schema.columns_of(context, database_pads=False)
     return tuple(key), tuple(columns)
 
 
@@ -81,7 +79,7 @@ async def show(node: exp.Expr, tables: Tables, database: str) -> Result:
     context = context_of(sql_of(node), database, "show")
     if not any(map(context.statement.root.get, ("databases", "tables", "table"))):
         raise unsupported(f"SHOW {node.name} in this function", "use Session.run")
-    return result_of(await shows.show_schema(context, tables), node)
+    return result_of(await schema.show_schema(context, tables), node)
 
 
 def filtered(
@@ -96,7 +94,7 @@ def filtered(
     type_ = Type("text", collation="nopad" if has_case else "general", coercibility=COLUMN)
     rows = [row[: len(columns)] for row in rows]
     texts = [tuple(None if value is None else str(value) for value in row) for row in rows]
-    kept = set(shows.filtered(context, columns, texts, type_).rows)
+    kept = set(schema.filtered(context, columns, texts, type_).rows)
     return Result(
         columns=tuple(columns),
         rows=[row for row, text in zip(rows, texts, strict=True) if text in kept],

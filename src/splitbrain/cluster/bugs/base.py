@@ -1,7 +1,15 @@
-"""Base classes of seeded bugs, which are listed before the broken class: description and probe.
+"""Base classes of seeded bugs, and the steps of the directed schedules that reveal them.
 
+A base class is listed before the broken class, and gives the bug a description and a probe.
 The *probe* counts how often the changed code did what the correct code would not have done.  It tells a
 bug that was not detected from one that had no effect.
+
+Directed schedules reveal bugs that random faults seldom do.  The schedules for Raft assume three nodes
+and the options of their bug's command: its election timeouts are so long that only the schedule decides
+which node campaigns, and when.  Some outcomes still depend on the seed, such as what a disk keeps at a
+power loss, so a schedule repeats its scene a few times.
+
+Times are in seconds of the test; T, the election timeout, is 1 s.
 """
 
 from __future__ import annotations

@@ -2,18 +2,17 @@
 
     raw             RawClient: single keys, scans and batches
     txn             TxnClient and Transaction: transactions as the user sees them
-      txn_state       the state of a transaction, which the next ones share
+      txn_state       the state that the next ones share, and failpoints that pause a transaction
       snapshot        its reads, and how they treat other transactions' locks
       commit          its commit, and the meaning of each outcome
       group_commit    many small transactions committed as one
       resolver        the status of other transactions, whose locks it resolves
-      failpoints      named steps at which a transaction is paused, or its client dies
     gc              GarbageDriver: moves the safe point below which old versions are collected
     region_client   RegionClient: sends requests to the region of a key; all of the above use it
       region_cache    regions, their leaders, and stores               pure
-      breaker         which stores get no requests for a while         pure
+      balancer        which replica gets a request; circuit breakers   pure
       backoff         how long to wait before a retry, and when to give up
-      outcome         the meaning of an answer: happened, did not, nobody knows
+      outcome         the meaning of an answer: applied, not applied or unknown
     pd_client       PdClient: PD's leader, timestamps in batches, regions
 
 A read goes ``Transaction.get``, ``Snapshot.get``, ``RegionClient.ask`` and ``send``, ``Caller.call``; a

@@ -1,4 +1,6 @@
-"""Load balancing: which of several replicas that may serve a read gets the request.
+"""Chooses among the replicas that may serve a request: load balancing, and circuit breakers.
+
+The balancing strategies are:
 
     turns        round robin
     weighted     weighted round robin
@@ -153,6 +155,14 @@ class Breaker:
 
     The caller keeps the number that ``begin_request`` returns until the request ends, so that the
     answer to an older request does not end the current probe.
+
+        closed      requests pass; several failures in a row, or a share of the latest requests, open it
+        open        no request passes for ``cooldown_s``
+        half open   then one request passes, the probe: its success closes the breaker, its failure
+                    opens it again
+
+    Only a lost or refused connection, a timeout and "busy" are failures, not answers such as "not
+    leader" or "locked".
     """
 
     __slots__ = (

@@ -1,4 +1,7 @@
-"""The state of one transaction, shared by the classes that read, lock and commit for it."""
+"""The state of one transaction, shared by the classes that read, lock and commit for it.
+
+Its failpoints and the statistics of its conflicts are here too.
+"""
 
 from __future__ import annotations
 
@@ -72,7 +75,25 @@ class StepFault(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class ClientFailpoints:
-    """The armed faults, and counts by step."""
+    """The armed faults, and counts by step.
+
+        failpoints = ClientFailpoints(pacer)
+        client = TxnClient(..., hook=failpoints.hook)
+        failpoints.arm("p1", StepFault("pause", ("before-commit-primary",), pause_s=2.0, count=3))
+        ...
+        failpoints.disarm("p1");  failpoints.counts()
+
+    A transaction calls its client's hook when it begins, around each lock, and before and after each
+    phase of the commit.  The hook may sleep: the client is paused and sends no heartbeats, perhaps
+    until its locks have expired.  Or it raises :class:`Dropped`: the client is dead, and sends no
+    further request of the transaction.  The commit timestamp is taken before ``before-commit-primary``.
+    Only groups have the steps ``before-expel`` and ``after-expel``, see ``group_commit``.
+
+    All clients of a runner share one ``ClientFailpoints``.  A fault hits the next ``count``
+    transactions, of any client, that reach one of its steps.  ``counts`` tells how many transactions
+    reached each step, how many were paused there and for how long by their own clock, and how many
+    ended there.
+    """
 
     def __init__(self, pacer: Pacer) -> None:
         self._pacer = pacer
@@ -181,7 +202,7 @@ class TxnState:
         group_ts: see :class:`Facts`.
         scanned: the ranges that a serializable transaction has scanned.
         read_unlocked: keys that a serializable transaction has read at start_ts, without a lock.
-        hook: called at each step, if there is one; see ``failpoints``.
+        hook: called at each step, if there is one; see ``ClientFailpoints``.
     """
 
     def __init__(

@@ -1,4 +1,4 @@
-"""The core of an edge proxy, without clock, disk and network.
+"""The core of an edge proxy, without clock, disk and network, and the delivery of its batches.
 
 >>> core = EdgeCore("a1", "p1", 0, (), max_age_ns=1000)
 >>> core.add(Write(1, "append", "log", b"x"))

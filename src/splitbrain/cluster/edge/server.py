@@ -1,6 +1,22 @@
 """``splitbrain edge``: a proxy beside a device, until a signal ends it.
 
 The directory contains its queue, ``queue.db``.  However the process ends, the next one continues there.
+
+The program on the device uses HTTP:
+
+    PUT, POST, DELETE /keys/KEY     put the body as value, append it, remove the key: 202, {"number": 7}
+    GET /keys/KEY                   the value; the header ``Age`` tells its greatest age in seconds
+    GET /status                     see ``proxy.EdgeStatus``
+
+KEY is any bytes, percent-encoded.  ``?number=7`` gives a write the device's own number.  The same write
+with the same number is acknowledged again, and has no second effect.
+
+    404  there is no such key                    504  there is no link, and the cache has nothing
+    507  the queue is full                            as young as it has to be
+    503  the queue is damaged                    409  the number is too low for a new write
+
+Only programs on this machine may use it.  Web pages in a browser on this machine must not, so requests
+with an ``Origin``, and those to another host name, are refused.
 """
 
 from __future__ import annotations
@@ -56,7 +72,7 @@ class ClusterLink:
     Args:
         endpoints: HOST:PORT of members of the placement driver.
         tls: files of a cluster that speaks TLS.
-        reached: called at each step of a transaction, see ``client.failpoints``.
+        reached: called at each step of a transaction, see ``client.txn_state``.
     """
 
     def __init__(

@@ -1,22 +1,17 @@
 """MySQL's and MongoDB's protocols in front of minitikv, over one set of tables.
 
-tables.py        rows, documents and their keys: the format, over one transaction of minitikv
-transactions.py  the transactions of one session, and their retries
-columns.py       the values that a column accepts; pure
-sql/             the supported subset of SQL
-mysql_packets.py MySQL's packets; pure
-mysql.py         MySQL's protocol: logins, commands, answers
-documents.py     MongoDB's queries and updates; pure
-document_rows.py documents as rows, and rows as documents; pure
-collections.py   MongoDB's commands about documents
-messages.py      MongoDB's messages; pure
-mql/             an exact subset of MongoDB's query language; pure
-mongo_fields.py  the allowlist of MongoDB's commands and their fields; pure
-mongo_sessions.py  MongoDB's transactions and retryable writes
-mongo.py         MongoDB's protocol: connections, logins, dispatch
-placement.py     rows on the stores of their region
-scram.py         the logins of MongoDB's drivers; pure
-sockets.py       accepting connections, and TLS
-released/        the first release's SQL functions, as adapters over ``sql``; for users' programs only
-serving.py       what ``splitbrain up`` starts, and where it may listen
+Each module imports only those below it::
+
+    serving         what ``splitbrain up`` starts, and where it may listen
+    mysql           MySQL's protocol: logins, commands and responses
+    mysql_packets   MySQL's packets; pure
+    mongo           MongoDB's protocol: connections, logins and dispatch
+    mongo_sessions  MongoDB's transactions and retryable writes
+    collections     MongoDB's commands about documents
+    mongo_fields    the allowlist of MongoDB's commands and their fields; pure
+    documents       queries on documents in memory, and documents as rows; pure
+    messages        MongoDB's messages and its login; pure
+    sql, mql        the supported subsets of SQL and of MongoDB's query language
+    tables          the stored format of rows and documents, and the transactions of a session
+    sockets         accepting connections, and TLS
 """

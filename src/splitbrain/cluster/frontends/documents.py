@@ -1,4 +1,8 @@
-"""MongoDB's queries, aggregations and updates as single calls on documents in memory."""
+"""MongoDB's queries on documents in memory, and documents as rows.
+
+An SQL table is also a collection.  Its documents have the table's columns, and its primary key as
+``_id``: the value, or for several columns a document of them.
+"""
 
 from __future__ import annotations
 
@@ -15,9 +19,9 @@ from splitbrain.cluster.frontends.mql.errors import (
     MongoError,
     Unsupported,
 )
-from splitbrain.cluster.frontends.mql.pipelines import compile_pipeline, compile_projection
+from splitbrain.cluster.frontends.mql.pipelines import compile_projection
 from splitbrain.cluster.frontends.mql.queries import compile_query, conjuncts
-from splitbrain.cluster.frontends.mql.updates import Update, check_id_type
+from splitbrain.cluster.frontends.mql.updates import check_id_type
 from splitbrain.cluster.frontends.mql.values import (
     DOCUMENT_BYTES_MAX,
     Document,
@@ -31,7 +35,7 @@ from splitbrain.cluster.frontends.mql.values import (
 )
 from splitbrain.cluster.frontends.tables import Column, Row, Table
 
-# -- queries and updates -----------------------------------------------------------------------
+# -- queries -----------------------------------------------------------------------------------
 
 
 def chosen(
@@ -58,25 +62,6 @@ def chosen(
     if projection:
         return [*map(compile_projection(projection, in_find=True), matches)]
     return matches
-
-
-def aggregated(documents: Iterable[Document], pipeline: Sequence[Document]) -> list[Document]:
-    """The result of an aggregation over one collection; raises ``MongoError`` like ``chosen``."""
-    return compile_pipeline(pipeline)([*documents])
-
-
-def changed(
-    document: Document | None, query: Document, update: Any, array_filters: Any = None
-) -> Document:
-    """The document after an update or a replacement; for None, the one that an upsert inserts.
-
-    >>> changed({"_id": 1, "a": 5}, {"a": 5}, {"$inc": {"a": 2}})
-    {'_id': 1, 'a': 7}
-    """
-    if array_filters:
-        raise Unsupported("arrayFilters")
-    change = Update(update, query)
-    return with_id(change.insert()) if document is None else change.apply(document)
 
 
 def ordered(document: Document) -> Document:

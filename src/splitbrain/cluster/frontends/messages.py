@@ -1,4 +1,4 @@
-"""MongoDB's messages: OP_MSG, and the older OP_QUERY, which drivers send first.
+"""MongoDB's messages (OP_MSG, and the older OP_QUERY), and its login, SCRAM-SHA-256 (RFC 5802).
 
 https://www.mongodb.com/docs/manual/reference/mongodb-wire-protocol/
 """

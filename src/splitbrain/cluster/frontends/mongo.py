@@ -14,7 +14,7 @@ from collections.abc import Mapping
 from datetime import UTC, datetime
 from typing import Final
 
-from splitbrain.cluster import Client
+from splitbrain.cluster.connection import Client
 from splitbrain.cluster.frontends import messages
 from splitbrain.cluster.frontends.collections import COMMANDS, Reply
 from splitbrain.cluster.frontends.messages import Login, Password

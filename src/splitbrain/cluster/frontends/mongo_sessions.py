@@ -18,7 +18,7 @@ from typing import Final, Literal, TypeAlias
 
 from msgspec.structs import replace
 
-from splitbrain.cluster import Client
+from splitbrain.cluster.connection import Client
 from splitbrain.cluster.frontends.collections import Reply
 from splitbrain.cluster.frontends.mongo_fields import WRITES, Command
 from splitbrain.cluster.frontends.mql.errors import INVALID_OPTIONS, MongoError, Unsupported

@@ -24,7 +24,7 @@ from typing import Final
 
 from pymysql.constants import CLIENT, COMMAND, ER, SERVER_STATUS
 
-from splitbrain.cluster import Client
+from splitbrain.cluster.connection import Client
 from splitbrain.cluster.frontends import mysql_packets as packets
 from splitbrain.cluster.frontends.refusals import (
     MALFORMED,

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from splitbrain.cluster import Client, connect
+from splitbrain.cluster.connection import Client, connect
 from splitbrain.cluster.frontends.sockets import Converse, listening
 from splitbrain.errors import NotInstalled, RequestError
 

@@ -40,9 +40,10 @@ import bson
 import msgspec
 from msgspec.structs import replace
 
-from splitbrain.cluster import Client, TxnOptions
+from splitbrain.cluster.client.options import TxnOptions
 from splitbrain.cluster.client.txn import Transaction
 from splitbrain.cluster.client.txn_state import RETRYABLE
+from splitbrain.cluster.connection import Client
 from splitbrain.cluster.mvcc.codec import encode_key
 from splitbrain.errors import Definite, Undetermined
 
@@ -355,6 +356,10 @@ READ_COMMITTED: Final = TxnOptions(
 class Transactions:
     """The transactions of one session; one statement at a time.
 
+    A transaction begins with its first statement.  If that one meets a conflict, it is retried with a
+    newer snapshot, because the client has not seen any result yet.  A later conflict ends the
+    transaction, and the client has to retry it.
+
     Attributes:
         is_open: statements belong to one transaction, until ``commit`` or ``roll_back``.
     """
@@ -476,7 +481,11 @@ _POLL_S: Final = 2.0
 
 
 def rules_of(tables: Iterable[Table], labels: Labels) -> Rules:
-    """Where the rows of these tables belong."""
+    """Where the rows of these tables belong.
+
+    If the primary key of a table begins with a column ``region``, the rows of each region are one range
+    of keys.  The placement driver gets the rule that this range belongs on stores with that label.
+    """
     return [
         (encode_key(span.start).hex(), encode_key(span.end).hex(), label, value)
         for table in tables

@@ -12,7 +12,6 @@ structs: the simulator passes them as they are, ``cluster/rpc`` translates them 
     RawScan                 RawScanReply            client
     RawBatch..., RawDeleteRange, each with its reply   client
     those of ``txn``        see there               client
-    those of ``safe_ts``    see there               store to store; client
     those of ``pd``         see there               client, store: to the placement driver
     PdRaftBatch             none                    member to member of the placement driver
     RaftBatch               none                    store to store

@@ -16,8 +16,7 @@ checked), every answer ``error``: None, or one of :data:`PdError`, and then noth
                             leader        store
     PdRaftBatch             nobody        member to member
 
-Stores' own requests are in ``pd_stores``, safe points in ``pd_gc``, errors in ``pd_errors``; regions,
-stores, timestamps as values in ``pd_types``.
+``pd_types`` has the regions, stores, timestamps and errors that these messages contain.
 """
 
 from __future__ import annotations
@@ -246,7 +245,7 @@ PdGcAnswer: TypeAlias = (
 )
 
 
-# -- requests of clients and administrators ----------------------------------------------------
+# -- the placement driver's own Raft group -----------------------------------------------------
 
 
 class PdRaftBatch(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):

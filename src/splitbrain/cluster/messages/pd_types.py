@@ -1,9 +1,11 @@
-"""What the placement driver speaks of: timestamps, stores, regions as placed, steps of operators.
+"""The values in the placement driver's messages: timestamps, stores, regions, steps and errors.
 
 A timestamp is physical milliseconds << 18 | logical.
 
     >>> compose_ts(5, 7), split_ts(compose_ts(5, 7))
     (1310727, (5, 7))
+
+After any error but :class:`PdUndetermined`, nothing was changed.
 """
 
 from __future__ import annotations

@@ -1,4 +1,10 @@
-"""A region: a range of keys, its replicas, and the two counters that tell its descriptions apart."""
+"""Regions, the context by which a request names one, and the errors and requests about regions.
+
+A region is a range of keys with its replicas.  Two counters, its epoch, order its descriptions.
+
+The docstring of each region error states whether a write certainly did not and will not happen.  The
+client relies on that.
+"""
 
 from __future__ import annotations
 

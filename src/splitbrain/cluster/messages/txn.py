@@ -2,7 +2,7 @@
 
 The meaning is TiKV's (``kvrpcpb``).  Timestamps are the oracle's: physical milliseconds << 18 |
 logical.  Keys are the user's own; the store encodes them.  Every reply has ``region_error`` (see
-``region_errors``), and then nothing else in it counts.
+``region``), and then nothing else in it counts.
 
     request              reply                     writes
     Get                  GetReply
@@ -20,6 +20,8 @@ logical.  Keys are the user's own; the store encodes them.  Every reply has ``re
     PessimisticLock      PessimisticLockReply      locks
     PessimisticRollback  PessimisticRollbackReply  removes locks
     ListRecords          ListRecordsReply          (not TiKV's)
+    StoreSafeTs          StoreSafeTsReply          (TiKV's GetStoreSafeTS)
+    SafeTsBatch          none                      (from a region's leader to the other stores)
 """
 
 from __future__ import annotations

@@ -7,13 +7,9 @@ of one key, its *primary*, by a commit record: now it is committed.  The other l
 by any client: whoever meets one checks the primary.
 
     service              ``Mvcc``: every request, and every rule
-    decision             the contract with a store: Reader, Decision
-    concurrency_manager  max_ts, and locks that are decided but not applied
-    codec, records       keys, locks and records as bytes
-    view                 the columns as locks, versions and fates of transactions
+    view                 the contract with a store; the columns as locks, versions and fates
+    concurrency_manager  max_ts, locks that are decided but not applied, and latches
+    codec                keys, locks and records as bytes
     safe_point           what is refused after garbage collection
-    latches              one write request at a time for each key
-    deadlock             the graph of transactions that wait for each other
-    list_records         all locks and records, for checkers
-    invariants, reports  what must hold in all regions together, checked in simulation
+    invariants           what must hold in all regions together, checked in simulation
 """

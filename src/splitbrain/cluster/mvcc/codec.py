@@ -1,4 +1,4 @@
-r"""Encoding of stored keys: all versions of a key are adjacent, the newest first.
+r"""The encoding of stored keys, locks and records.  The versions of a key are adjacent, newest first.
 
 A user key is cut into groups of eight bytes, the last one padded with zeros.  After each group comes a
 marker: 0xFF minus the number of padding bytes.  A key whose length is a multiple of eight gets one more
@@ -150,6 +150,11 @@ class Lock(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 class WriteRecord(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """What a transaction did to a key.
+
+    A lock is stored under its key; a record under its key and commit timestamp (a rollback record under
+    its start timestamp).  A value of up to 255 bytes is in the lock, and later in the record.  A longer
+    one is in the DEFAULT column, under its key and *start* timestamp, so that a commit need not move
+    it.
 
     Attributes:
         kind: what it did.

@@ -1,4 +1,4 @@
-"""TiKV's concurrency manager: the highest read timestamp of a store, ``max_ts``, and locks in memory.
+"""TiKV's concurrency manager: a store's highest read timestamp, its locks in memory, and latches.
 
 For an async or one-phase commit the store chooses the commit timestamp.  It must be above every
 timestamp at which the keys may have been read, so the store keeps the highest timestamp of all reads,
@@ -112,7 +112,20 @@ def safe_ts(
 
 
 class Latches:
-    """Queues by key; the store gives each request an id."""
+    """Queues by key; the store gives each request an id.
+
+    A request joins the queues of all its keys in one step, and begins when it is first in each of them.
+    Queues are first come, first served.  Of two requests with common keys, one is ahead of the other in
+    *all* common queues, so there are no deadlocks.
+
+    >>> latches = Latches()
+    >>> latches.acquire(1, (b"a", b"b")), latches.acquire(2, (b"b", b"c")), latches.acquire(3, (b"c",))
+    (True, False, False)
+    >>> latches.release(1)
+    (2,)
+    >>> latches.release(2)
+    (3,)
+    """
 
     def __init__(self) -> None:
         self._queues: dict[bytes, deque[int]] = {}

@@ -16,6 +16,9 @@ compared with it:
 - No client learns an outcome, and no lock is resolved, before the outcome is decided: by the primary's
   record or, for an async commit, by the locks of all keys.
 - The GC safe point does not pass a commit that has a lock left, as its record could then be collected.
+
+Stores and clients report to it with the functions ``note_*``.  Outside simulation, these return at
+once.
 """
 
 from __future__ import annotations
@@ -122,7 +125,7 @@ Range: TypeAlias = tuple[int, int]
 
 
 class Database:
-    """The content of all regions together; stores and clients report to it by ``reports``."""
+    """The content of all regions together; stores and clients report to it with ``note_*``."""
 
     __slots__ = (
         "commits",

@@ -1,4 +1,4 @@
-"""Percolator's rules for all transactional requests; :mod:`.decision` has the contract with a store.
+"""Percolator's rules for all transactional requests; :mod:`.view` has the contract with a store.
 
 An example of a transaction: it prewrites its key, gets a commit timestamp, and commits.
 

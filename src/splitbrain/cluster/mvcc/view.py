@@ -1,4 +1,20 @@
-"""The columns as transactions see and write them: locks, records newest first, values, fates."""
+"""The columns as transactions see and write them: locks, records newest first, values, fates.
+
+``Reader`` and ``Decision`` are the contract between a store and the transactional rules.  The
+leader of a region, after it has applied the first entry of its term, serves a write request like this:
+
+1. ``keys = mvcc.keys_of(request, reader)``; wait until the request has the latches of all keys;
+2. ``decision = mvcc.decide(request, reader, memory, keys)``;
+3. ``memory.hold(decision.memory_locks)``, and propose ``decision.writes`` as one entry;
+4. when the entry is applied: ``memory.release(decision.memory_locks)``, send ``decision.reply``,
+   release the latches, and wake requests that wait for ``decision.unlocked_keys``.  If the entry is not
+   committed, or the leader steps down: release locks and latches, and reply with a region error.
+
+Steps 2 and 3 belong to the same callback: nothing may change between them.  A decision without writes
+needs no entry.  But its reply depends on the leader's state, so it must be confirmed like a read,
+by lease or ReadIndex.  Otherwise a deposed leader could answer "no such lock" for a transaction
+that its successor has.
+"""
 
 from __future__ import annotations
 

@@ -13,7 +13,6 @@ from itertools import islice
 from typing import Any, NamedTuple, get_args
 
 from splitbrain.cluster.messages import REPLY, pd
-from splitbrain.cluster.messages import pd as pd_gc
 from splitbrain.cluster.messages.pd import (
     Bootstrap,
     PutStore,
@@ -84,7 +83,13 @@ class Changes(NamedTuple):
 
 
 class Topology:
-    """The revisions of one leader."""
+    """The revisions of one leader.
+
+    Each change of a region's range, peers or leader, and each change of a store, gets the next
+    revision, a number.  Revisions are valid only for one leader, so they are used together with its
+    term.  Only the latest revision of each region or store is kept: a client gets each one once, as it
+    is now.
+    """
 
     def __init__(self, term: int) -> None:
         self.term = term
@@ -478,8 +483,8 @@ QUERIES = frozenset(
         pd.GetStore,
         pd.GetAllStores,
         pd.GetClusterInfo,
-        pd_gc.GetGcSafePoint,
-        pd_gc.GetGcState,
+        pd.GetGcSafePoint,
+        pd.GetGcState,
     }
 )
 
@@ -508,7 +513,12 @@ class Waiting(NamedTuple):
 
 
 def answer_query(cluster: Cluster, request: Any, now_ms: int) -> Any:
-    """The answer to one of :data:`QUERIES`; ``now_ms``: the oracle's physical time."""
+    """The answer to one of :data:`QUERIES`; ``now_ms``: the oracle's physical time.
+
+    No majority confirms the leader for a query, so a deposed leader may send stale replies for a while,
+    as TiKV's PD does.  That does no harm: stores refuse requests for the wrong region, and the safe
+    point never decreases.
+    """
     match request:
         case pd.GetRegion():
             return _region_reply(cluster, cluster.regions.find(request.key), 0, request.key)
@@ -537,15 +547,15 @@ def answer_query(cluster: Cluster, request: Any, now_ms: int) -> Any:
             return pd.GetAllStoresReply(tuple(stores))
         case pd.GetClusterInfo():
             return pd.GetClusterInfoReply(cluster.is_bootstrapped)
-        case pd_gc.GetGcSafePoint():
-            return pd_gc.GetGcSafePointReply(cluster.state.gc_safe_point)
+        case pd.GetGcSafePoint():
+            return pd.GetGcSafePointReply(cluster.state.gc_safe_point)
         case _:
             state = cluster.state
             barriers = tuple(
                 GcBarrier(service.id, service.safe_point, (service.until_ms - now_ms) // 1000)
                 for service in state.live_services(now_ms)
             )
-            return pd_gc.GetGcStateReply(state.gc_safe_point, state.gc_safe_point, barriers)
+            return pd.GetGcStateReply(state.gc_safe_point, state.gc_safe_point, barriers)
 
 
 def _region_reply(

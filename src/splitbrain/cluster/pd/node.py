@@ -19,7 +19,6 @@ import msgspec
 
 from splitbrain.cluster.failpoints import PD_POINTS, FailPoints
 from splitbrain.cluster.messages import PdRaftBatch, pd
-from splitbrain.cluster.messages import pd as pd_stores
 from splitbrain.cluster.messages.pd_types import (
     ClusterMismatch,
     PdBusy,
@@ -46,7 +45,18 @@ from splitbrain.env import Env
 
 
 class IdAllocator:
-    """The reserved ids of one leader."""
+    """The reserved ids of one leader.
+
+    A block belongs to the leader in whose term it was reserved.  When that leader ends, the remaining
+    ids of the block are never used.  So no majority has to confirm the leader when it allocates ids.
+
+    >>> ids = IdAllocator(block=10)
+    >>> ids.take(2), ids.reservation_size(2)
+    (None, 10)
+    >>> ids.add_block(1000, 1010)
+    >>> ids.take(2), ids.take(3), ids.reservation_size(5), ids.reservation_size(6)
+    (1001, 1004, None, 10)
+    """
 
     def __init__(self, block: int) -> None:
         self._block = block
@@ -187,14 +197,14 @@ class PdNode:
             return answer_query(cluster, request, self._oracle.now_ms())
         now_ns = self._env.clock.monotonic_ns()
         match request:
-            case pd_stores.RegionHeartbeat():
+            case pd.RegionHeartbeat():
                 reply = cluster.region_heartbeat(request, now_ns)
                 if self._failpoints.armed and reply.step is not None:
                     self._failpoints.reach("pd-before-step")
                 return reply
-            case pd_stores.StoreHeartbeat():
+            case pd.StoreHeartbeat():
                 return cluster.store_heartbeat(request, now_ns)
-            case pd_stores.ReportSplit():
+            case pd.ReportSplit():
                 return cluster.report_split(request)
             case pd.ScatterRegion():
                 return cluster.scatter(request, now_ns, self._allocate_ids)
@@ -204,7 +214,7 @@ class PdNode:
                 return self._oracle.enqueue(call)
             case pd.AllocId():
                 return self._take_ids(call, request.count)
-            case pd_stores.AskSplit():
+            case pd.AskSplit():
                 return self._take_ids(call, request.count * (1 + len(request.region.peers)))
         return self._propose_change(call)
 
@@ -236,7 +246,7 @@ class PdNode:
                 call.answer(pd.AllocIdReply(last, count))
             else:
                 ids = _split_ids(range(last - count + 1, last + 1), call.request.count)
-                call.answer(pd_stores.AskSplitReply(ids))
+                call.answer(pd.AskSplitReply(ids))
 
     # -- watchers --------------------------------------------------------------------------------
 

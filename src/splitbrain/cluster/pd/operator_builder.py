@@ -49,7 +49,12 @@ class Liveness(enum.StrEnum):
 
 
 class Stores:
-    """The heartbeats that one leader has received.  The stores themselves are in ``PdState``."""
+    """The heartbeats that one leader has received.  The stores themselves are in ``PdState``.
+
+    A store's *state* (up, offline, tombstone) is the intended one, and replicated.  Its *liveness*
+    depends on the time since its last heartbeat, and only the current leader knows it.  A new leader
+    assumes that every store has just sent a heartbeat; otherwise it would replace all of them at once.
+    """
 
     def __init__(self, config: PdConfig, state: PdState, now_ns: int) -> None:
         self._config = config
@@ -112,7 +117,20 @@ class Rule(msgspec.Struct, frozen=True):
 
 
 class Placement:
-    """All rules; their ranges do not overlap."""
+    """All rules; their ranges do not overlap.
+
+    >>> from splitbrain.cluster.messages.region import Epoch
+    >>> east = Rule(b"e", b"f", "zone", "east")
+    >>> placement = Placement((east,))
+    >>> placement.rule(Region(1, b"e", b"ee", Epoch())) == east
+    True
+    >>> placement.boundary(Region(1, b"a", b"", Epoch()))
+    b'e'
+
+    A region is split where a rule begins or ends.  Then its replicas are moved to stores with the
+    label, as far as there are enough of them.  Rules are not replicated: they must be sent again to
+    each new leader.
+    """
 
     def __init__(self, rules: Iterable[Rule] = ()) -> None:
         self._rules = tuple(rules)

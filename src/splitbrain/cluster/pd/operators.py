@@ -14,6 +14,10 @@ The step is repeated after a while if its goal is not reached.  An operator ends
 
 Operators are not replicated: a new leader of PD creates its own, and finishes joint changes that it
 finds.  (TiKV's PD: ``pkg/schedule/operator``.)
+
+A goal is a condition for a region, with the step that achieves it.  Only the region's next heartbeat
+shows whether a goal is reached.  So a lost step is repeated, a repeated step does no harm, and it does
+not matter who has reached the goal.
 """
 
 from __future__ import annotations

@@ -33,6 +33,34 @@ MS = 1_000_000
 class Tso:
     """Allocates timestamps while its node leads.
 
+    A timestamp is (physical milliseconds, logical).  The physical part follows the leader's wall clock.
+    While that is behind the last timestamp, the physical part advances with the monotonic clock
+    instead, so that TTLs of locks still expire.  The logical part is a counter within one millisecond.
+
+    **The window.**  A leader's timestamps stay below a bound that a majority has stored BEFORE.  A new
+    leader starts at the stored bound, and so above all timestamps of earlier leaders, whatever their
+    clocks were.  The bound is raised by a few seconds at a time, long before it is reached, so that
+    requests do not have to wait for it.
+
+    >>> tso = Tso(window_ms=3000)
+    >>> tso.start(saved_ms=5000, wall_ms=4000, monotonic_ns=0)  # the last leader's clock was ahead
+    >>> tso.bound_to_save(wall_ms=4000, monotonic_ns=0)         # to be stored through Raft
+    8000
+    >>> tso.allocate(1, wall_ms=4000, monotonic_ns=0) is None   # not before it is stored
+    True
+    >>> tso.on_saved(8000)
+    >>> tso.allocate(2, wall_ms=4000, monotonic_ns=0)           # the LAST of two
+    (5000, 2)
+    >>> tso.allocate(1, wall_ms=4000, monotonic_ns=20_000_000)  # the clock is still behind
+    (5020, 1)
+
+    This class does not know whether the node still leads: for that, ``Oracle`` gets the confirmation of
+    a majority AFTER each request has arrived.  Together they guarantee that a timestamp is larger than
+    any that a client had received before it sent the request.
+
+    TiKV's PD (``pkg/tso``) differs in two ways: it relies on a lease instead of a majority, and its
+    physical part stands still while the clock is behind.
+
     Attributes:
         probes: how often the changed code of each seeded bug ran; empty in the correct class.
     """
@@ -192,7 +220,7 @@ class Oracle:
         return self._tso.last_ms
 
     def watch_clock(self) -> None:
-        """Log if the wall clock was set back; timestamps still increase, see ``tso``."""
+        """Log if the wall clock was set back; timestamps still increase, see ``Tso``."""
         wall_ms, monotonic_ns = self._clocks()
         wall_ahead_ms = wall_ms - monotonic_ns // MS
         back_ms = 0 if self._wall_ahead_ms is None else self._wall_ahead_ms - wall_ahead_ms

@@ -1,8 +1,23 @@
-"""Schedulers: balance leaders by number and peers by size; scatter; evict leaders; split; merge.
+"""Schedulers balance, scatter, split and merge regions; checkers repair them.
 
+Schedulers balance leaders by number and peers by size, and evict leaders from a store.
 After a move the source must still have more than the target, including the effect of running
 operators.  Otherwise the next round would undo the move.  Differences within a tolerance are ignored,
 because a move costs more.  (TiKV's PD: ``pkg/schedule/schedulers``.)
+
+Checkers find the problems of one region, the most urgent first (``pkg/schedule/checker``):
+
+1. It is in a joint configuration, and no operator is running: leave the joint configuration.
+2. A peer is down: the region's leader does not hear it, and its store is down.  Replace the peer, or
+   just remove it if there are too many peers.
+3. A peer is on a store that is offline or a tombstone: likewise.
+4. There are too few voters: promote a remaining learner, or add a peer.
+5. There are too many peers: remove the one that is needed least.
+6. A peer violates a placement rule (see ``operator_builder.Placement``), or shares its location with
+   another, and there is a better store: move it.
+
+A peer counts as down only if both the region's leader and PD miss it.  If just one of them is cut off
+from its store, no data is moved.
 """
 
 from __future__ import annotations

@@ -6,23 +6,18 @@
 Conversion between our structs and protobuf messages:
 
     protobuf_fields        codecs, mostly derived from the types of both sides
-    tikv_methods, pd_methods    each method, with the fields that need their own conversion
-    errors, pd_errors      errors
-    node_names             names of nodes in our structs, store ids in protobuf
+    tikv_methods, pd_methods    each method, with the fields and errors that need their own conversion
 
 A node's port:
 
-    shared_port            accepts connections of other nodes and of gRPC clients at one address
+    server                 accepts connections of other nodes and of gRPC clients at one address
     transport              messages between nodes: MessagePack over plain TCP; implements env.Transport
-    server                 all gRPC services of a node
-    tikv_service, batch_service    tikvpb.Tikv: unary calls, and many requests on one stream
-    pd_service, static_pd  pdpb.PD, and the replies of a placement driver that never changes
-    minitikv_service       requests that TiKV's protocol does not have
+    tikv_service           tikvpb.Tikv, and the requests that TiKV's protocol does not have
+    pd_service             pdpb.PD, and the replies of a placement driver that never changes
 
 The client:
 
-    grpc_caller            implements env.Caller
-    streams                the client's side of BatchCommands and Tso
+    grpc_caller            implements env.Caller, with the streams BatchCommands and Tso
 
 No other package uses protobuf classes.
 """

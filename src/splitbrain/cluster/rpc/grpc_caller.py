@@ -59,6 +59,11 @@ FRAME_ELEMENTS = 128
 class Stream(ABC):
     """One stream to one node; subclasses pack requests into frames, and unpack responses.
 
+    Requests are queued and written by one task, so that concurrent ones share a frame.  Responses are
+    matched by their id (BatchCommands) or by their order (Tso).  When a stream ends, all open requests
+    fail with EOFError, as they may have arrived; the next call opens a new stream.  A response that
+    arrives after its request has timed out is dropped.
+
     Args:
         node: for error messages.
         call: gRPC's call, just made.
@@ -246,7 +251,7 @@ class TsoStream(Stream):
 
 
 _EXTENDED_REQUESTS = {pd.GetClusterInfo, *get_args(PdStoreRequest)}
-"""Requests with more fields than TiKV's protocol has; they use ``minitikv_service``."""
+"""Requests with more fields than TiKV's protocol has; they use ``minitikv.Requests``."""
 _PD_METHODS = {
     method.request.kind: method
     for method in (*pd_methods.METHODS, TSO)
@@ -256,7 +261,7 @@ _METHODS = {**tikv_methods.METHODS, **_PD_METHODS}
 
 
 def _method_for(request: Any) -> Method | None:
-    """TiKV's method for a request; None if it uses ``minitikv_service``."""
+    """TiKV's method for a request; None if it uses ``minitikv.Requests``."""
     context = getattr(request, "context", None)
     if context is not None and context.replica_read is ReplicaRead.EVENTUAL:
         return None

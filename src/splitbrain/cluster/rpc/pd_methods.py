@@ -6,6 +6,17 @@ notice a new leader of PD by the end of their stream.  minitikv's own stores run
 as PD, and use the links between these.
 
 The server sets the cluster id in the header of a reply (:func:`with_cluster_id`).
+
+Errors are sent as gRPC's status or as ``pdpb.Error``:
+
+    PdNotLeader, PdBusy, PdUndetermined   status UNAVAILABLE: try again, perhaps another member
+    ClusterMismatch                       status FAILED_PRECONDITION, as in PD
+    PdRegionNotFound of a look-up         a reply without region and without error, as in PD
+    all others                            ``header.error``
+
+As a status contains only a code and text, the call's trailing metadata has the exact error
+(:data:`DETAIL`), for our own clients.  ``header.error`` is absent on success: clients reject a reply
+that contains it, whatever its type.
 """
 
 from __future__ import annotations
@@ -18,9 +29,6 @@ import msgspec
 
 from splitbrain.cluster import messages as m
 from splitbrain.cluster.messages import pd, pd_types
-from splitbrain.cluster.messages import pd as pd_gc
-from splitbrain.cluster.messages import pd as pd_stores
-from splitbrain.cluster.messages import pd_types as e
 from splitbrain.cluster.messages.region import Peer, Region
 from splitbrain.cluster.rpc import metapb_pb2 as metapb
 from splitbrain.cluster.rpc import pdpb_pb2 as pdpb
@@ -45,41 +53,41 @@ from splitbrain.cluster.rpc.protobuf_fields import (
 DETAIL = "minitikv-error-bin"
 """Key of the trailing metadata with the exact error."""
 
-_UNAVAILABLE = (e.PdNotLeader, e.PdBusy, e.PdUndetermined)
+_UNAVAILABLE = (pd_types.PdNotLeader, pd_types.PdBusy, pd_types.PdUndetermined)
 _encoder = msgspec.msgpack.Encoder()
-_decoder: msgspec.msgpack.Decoder[Any] = msgspec.msgpack.Decoder(e.PdError)
+_decoder: msgspec.msgpack.Decoder[Any] = msgspec.msgpack.Decoder(pd_types.PdError)
 _NUMBER = re.compile(r"\d+")
 
 
-def status_of(error: e.PdError | None) -> tuple[str, str] | None:
+def status_of(error: pd_types.PdError | None) -> tuple[str, str] | None:
     """The gRPC status and its text; None for errors that are sent in the header."""
     if isinstance(error, _UNAVAILABLE):
         return "UNAVAILABLE", f"{type(error).__name__}: {_describe(error)}"
-    if isinstance(error, e.ClusterMismatch):
+    if isinstance(error, pd_types.ClusterMismatch):
         text = f"mismatch cluster id, need {error.actual} but got {error.wanted}"
         return "FAILED_PRECONDITION", text
     return None
 
 
-def _describe(error: e.PdError) -> str:
+def _describe(error: pd_types.PdError) -> str:
     match error:
-        case e.PdNotLeader():
+        case pd_types.PdNotLeader():
             return f"the leader is {error.leader or 'unknown'}"
-        case e.PdBusy():
+        case pd_types.PdBusy():
             return error.reason
         case _:
             return "it is unknown whether the request was carried out"
 
 
-def encode_detail(error: e.PdError) -> bytes:
+def encode_detail(error: pd_types.PdError) -> bytes:
     """The exact error, for trailing metadata."""
     return _encoder.encode(error)
 
 
-def decode_detail(data: bytes) -> e.PdError | None:
+def decode_detail(data: bytes) -> pd_types.PdError | None:
     """The error of ``encode_detail``'s bytes; None if they are something else."""
     try:
-        error: e.PdError = _decoder.decode(data)
+        error: pd_types.PdError = _decoder.decode(data)
     except msgspec.DecodeError:
         return None
     return error
@@ -88,51 +96,51 @@ def decode_detail(data: bytes) -> e.PdError | None:
 # -- errors in the header ------------------------------------------------------------------------
 
 
-def _to_wire(error: e.PdError) -> pdpb.Error:
+def _to_wire(error: pd_types.PdError) -> pdpb.Error:
     match error:
-        case e.PdNotBootstrapped():
+        case pd_types.PdNotBootstrapped():
             return pdpb.Error(
                 type=pdpb.NOT_BOOTSTRAPPED, message="the cluster has no region yet"
             )
-        case e.PdAlreadyBootstrapped():
+        case pd_types.PdAlreadyBootstrapped():
             return pdpb.Error(type=pdpb.ALREADY_BOOTSTRAPPED, message="there is a region")
-        case e.PdRegionNotFound():
+        case pd_types.PdRegionNotFound():
             text = f"there is no region {error.region_id}"
             return pdpb.Error(type=pdpb.REGION_NOT_FOUND, message=text)
-        case e.PdRangeNotCovered():
+        case pd_types.PdRangeNotCovered():
             return pdpb.Error(
                 type=pdpb.REGIONS_NOT_CONTAIN_ALL_KEY_RANGE, message="the regions leave holes"
             )
-        case e.PdStoreNotFound():
+        case pd_types.PdStoreNotFound():
             text = f"there is no store {error.store_id}"
             return pdpb.Error(type=pdpb.UNKNOWN, message=text)
-        case e.PdStoreTombstone():
+        case pd_types.PdStoreTombstone():
             text = f"store {error.store_id} was removed"
             return pdpb.Error(type=pdpb.STORE_TOMBSTONE, message=text)
-        case e.PdInvalid():
+        case pd_types.PdInvalid():
             return pdpb.Error(type=pdpb.INVALID_VALUE, message=error.message)
         case _:  # usually reported by a status
             return pdpb.Error(type=pdpb.UNKNOWN, message=type(error).__name__)
 
 
-def _from_wire(wire: pdpb.Error) -> e.PdError:
+def _from_wire(wire: pdpb.Error) -> pd_types.PdError:
     number_match = _NUMBER.search(wire.message)
     object_id = int(number_match[0]) if number_match else 0
     match wire.type:
         case pdpb.NOT_BOOTSTRAPPED:
-            return e.PdNotBootstrapped()
+            return pd_types.PdNotBootstrapped()
         case pdpb.ALREADY_BOOTSTRAPPED:
-            return e.PdAlreadyBootstrapped()
+            return pd_types.PdAlreadyBootstrapped()
         case pdpb.REGION_NOT_FOUND:
-            return e.PdRegionNotFound(region_id=object_id)
+            return pd_types.PdRegionNotFound(region_id=object_id)
         case pdpb.REGIONS_NOT_CONTAIN_ALL_KEY_RANGE:
-            return e.PdRangeNotCovered()
+            return pd_types.PdRangeNotCovered()
         case pdpb.STORE_TOMBSTONE:
-            return e.PdStoreTombstone(store_id=object_id)
+            return pd_types.PdStoreTombstone(store_id=object_id)
         case pdpb.UNKNOWN if number_match and "store" in wire.message:
-            return e.PdStoreNotFound(store_id=object_id)
+            return pd_types.PdStoreNotFound(store_id=object_id)
         case _:
-            return e.PdInvalid(message=wire.message)
+            return pd_types.PdInvalid(message=wire.message)
 
 
 def _write(reply: Any, _: Names) -> Mapping[str, Any]:
@@ -148,7 +156,7 @@ def _read(wire: Any, _: Names) -> Mapping[str, Any]:
 
 
 def _write_look_up(reply: Any, names: Names) -> Mapping[str, Any]:
-    if isinstance(reply.error, e.PdRegionNotFound):
+    if isinstance(reply.error, pd_types.PdRegionNotFound):
         return {"header": pdpb.ResponseHeader()}
     return _write(reply, names)
 
@@ -156,7 +164,7 @@ def _write_look_up(reply: Any, names: Names) -> Mapping[str, Any]:
 def _read_look_up(wire: Any, names: Names) -> Mapping[str, Any]:
     fields = _read(wire, names)
     if not fields and not wire.HasField("region"):
-        return {"error": e.PdRegionNotFound()}
+        return {"error": pd_types.PdRegionNotFound()}
     return fields
 
 
@@ -437,14 +445,14 @@ TSO = _method("Tso", pd.Tso, [omitted("number")], [_TIMESTAMP, omitted("number")
 
 REGION_HEARTBEAT = _method(
     "RegionHeartbeat",
-    pd_stores.RegionHeartbeat,
+    pd.RegionHeartbeat,
     [repeated("down", _DOWN_PEER, "down_peers")],
     [Field(_write_step, _read_step, ("step",))],
 )
 """A bidirectional stream, with one reply per heartbeat in their order, each with or without a step."""
 
 IS_BOOTSTRAPPED = _method("IsBootstrapped", pd.GetClusterInfo)
-"""Used by TiKV's stores; our own clients send GetClusterInfo to ``minitikv_service``."""
+"""Used by TiKV's stores; our own clients send GetClusterInfo to ``minitikv.Requests``."""
 
 METHODS: Sequence[Method] = (
     _method(
@@ -471,24 +479,24 @@ METHODS: Sequence[Method] = (
     _method("BatchScanRegions", pd.BatchScanRegions, [_RANGES], [_REGIONS]),
     _method("GetStore", pd.GetStore, reply_fields=[_STORE_FIELD, omitted("stats")]),
     _method("GetAllStores", pd.GetAllStores, reply_fields=[repeated("stores", _STORE)]),
-    _method("GetGCSafePoint", pd_gc.GetGcSafePoint),
-    _method("UpdateGCSafePoint", pd_gc.UpdateGcSafePoint),
+    _method("GetGCSafePoint", pd.GetGcSafePoint),
+    _method("UpdateGCSafePoint", pd.UpdateGcSafePoint),
     _method(
         "UpdateServiceGCSafePoint",
-        pd_gc.UpdateServiceGcSafePoint,
+        pd.UpdateServiceGcSafePoint,
         [_SERVICE_SAFE_POINT],
         [_SERVICE_SAFE_POINT],
     ),
-    _method("GetGCState", pd_gc.GetGcState, reply_fields=[_GC_STATE]),
-    _method("Bootstrap", pd_stores.Bootstrap, [_NEW_STORE, omitted("others")]),
-    _method("PutStore", pd_stores.PutStore, [_NEW_STORE]),
+    _method("GetGCState", pd.GetGcState, reply_fields=[_GC_STATE]),
+    _method("Bootstrap", pd.Bootstrap, [_NEW_STORE, omitted("others")]),
+    _method("PutStore", pd.PutStore, [_NEW_STORE]),
     _method(
         "StoreHeartbeat",
-        pd_stores.StoreHeartbeat,
+        pd.StoreHeartbeat,
         [Field(_write_stats, _read_stats, ("store_id", "stats"))],
         [constant("cluster_version", VERSION), omitted("term")],
     ),
-    _method("AskBatchSplit", pd_stores.AskSplit),
-    _method("ReportBatchSplit", pd_stores.ReportSplit),
+    _method("AskBatchSplit", pd.AskSplit),
+    _method("ReportBatchSplit", pd.ReportSplit),
 )
 """All unary methods but the one above."""

@@ -1,7 +1,7 @@
 """``pdpb.PD``: each request becomes a struct for the node's placement driver.
 
 Timestamps and region heartbeats use streams, with one reply per request, in their order.  An error
-that is sent as a status (see ``pd_errors``) ends the stream.
+that is sent as a status (see ``pd_methods``) ends the stream.
 """
 
 from __future__ import annotations
@@ -124,6 +124,10 @@ async def _abort(context: Any, error: PdError) -> NoReturn:
 
 class StaticPd:
     """Replies to some of ``messages.pd``'s requests.
+
+    There is one region on all stores, with the leader that this store knows.  Each store claims to be
+    the leader of PD, so a client can use any of them; if that one dies, it finds the others by
+    ``GetMembers``.  Timestamps and ids are not allocated.
 
     Args:
         node: the store that replies.

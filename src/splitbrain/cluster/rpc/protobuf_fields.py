@@ -31,6 +31,14 @@ from splitbrain.cluster.rpc import metapb_pb2 as metapb
 class Names:
     """The names of stores by their ids, which count from 1.
 
+    The i-th name of the configuration is store i:
+
+    >>> names = Names(("n1", "n2"))
+    >>> names.id_of("n2"), names.name_of(1), names.name_of(9)
+    (2, 'n1', '')
+
+    The first region's peer on a store has the store's id.
+
     Args:
         nodes: names in the configuration's order.
         addresses: advertised host:port of each node, for replies that contain addresses.

@@ -1,11 +1,11 @@
-"""The gRPC services of a node.
+"""The port and the gRPC services of a node.
 
     tikvpb.Tikv             transactional and raw operations; see ``tikv_service``
     pdpb.PD                 the placement driver; see ``pd_service``
     grpc.health.v1.Health   used by clients after a failed call
-    minitikv.Requests       requests that TiKV's protocol does not have; see ``minitikv_service``
+    minitikv.Requests       requests that TiKV's protocol does not have; see ``tikv_service``
 
-Other nodes connect to the same port, but do not use gRPC; see ``shared_port`` and ``transport``.
+Other nodes connect to the same port, but do not use gRPC; see ``Port`` and ``transport``.
 
 Each request is passed to the node as ``receive(sender, request)``, and the node's reply to that
 sender ends the call.  gRPC itself refuses all other methods as UNIMPLEMENTED.
@@ -38,6 +38,10 @@ from splitbrain.env.grpc_channels import SERVER
 
 class Port:
     """Listens at one address.
+
+    The first byte of a connection distinguishes them.  Messages of nodes are read here, in the node's
+    own event loop.  All other connections are forwarded to gRPC's server, which listens at a Unix
+    socket.  So a node has one address, and a proxy or a packet rule for it affects all its connections.
 
     Args:
         listen: host:port.

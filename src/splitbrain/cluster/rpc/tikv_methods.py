@@ -17,6 +17,13 @@ returns to the client.
     >>> wire = method.reply.to_wire(m.RawPutReply(m.NotLeader(leader="n2")), names)
     >>> wire.region_error.not_leader.leader.store_id
     2
+
+TiKV reports some errors as text, in a reply's field ``error`` instead of a region error.
+MismatchMode is such a text here, and an ``abort`` for transactions.  An unknown error becomes
+``OtherError``, after which the outcome of a write is unknown.
+
+``retryable`` of a key error is set for write conflicts and missing locks, too, for clients that
+check only that field.  Without another field it becomes an ``Abort`` here.
 """
 
 from __future__ import annotations
@@ -28,9 +35,14 @@ from typing import Any
 
 from splitbrain.cluster import messages as m
 from splitbrain.cluster.messages import key_errors as k
-from splitbrain.cluster.messages import region as region_admin
 from splitbrain.cluster.messages import txn
-from splitbrain.cluster.messages.region import Isolation, Region, ReplicaRead
+from splitbrain.cluster.messages.region import (
+    Isolation,
+    Region,
+    ReplicaRead,
+    SplitRegion,
+    UnsafeDestroyRange,
+)
 from splitbrain.cluster.messages.txn import StoreSafeTs
 from splitbrain.cluster.rpc import errorpb_pb2 as errorpb
 from splitbrain.cluster.rpc import kvrpcpb_pb2 as kvrpcpb
@@ -565,11 +577,11 @@ METHODS: Mapping[type[Any], Method] = {
         _method("KVPessimisticRollback", txn.PessimisticRollback),  # sic: TiKV's name
         _method(
             "SplitRegion",
-            region_admin.SplitRegion,
+            SplitRegion,
             [_SPLIT_KEYS],
             [Field(_write_regions, _REGIONS.read, _REGIONS.struct_fields)],
         ),
-        _method("UnsafeDestroyRange", region_admin.UnsafeDestroyRange),
+        _method("UnsafeDestroyRange", UnsafeDestroyRange),
         _method("GetStoreSafeTS", StoreSafeTs, [_KEY_RANGE]),
     )
 }

@@ -2,6 +2,10 @@
 
 Requests are checked in TiKV's order.  Those for another cluster are refused as INVALID_ARGUMENT.  Those
 for features that minitikv lacks get a reply with the reason.  All other checks are the node's.
+
+Requests that TiKV's protocol does not have use one more method, ``/minitikv.Requests/Ask``, whose
+request and reply are the bytes of ``messages.encode``.  These are eventual reads, and some of
+minitikv's requests to its placement driver.
 """
 
 from __future__ import annotations
@@ -63,6 +67,13 @@ Answer = Callable[[Method, Any], Awaitable[Any]]
 
 class BatchService:
     """``BatchCommands`` of one store.
+
+        client's frames   requests [Get, RawPut], ids [7, 8]
+        store's frames    responses [RawPut], ids [8]          as soon as there is a response
+                          responses [Get, ...], ids [7, ...]   then all that are ready by now
+
+    Some requests never get a response, because their outcome is not known here, or because too many
+    requests followed.  The client then runs into its own timeout.
 
     Args:
         answer: (method, request) -> its response; may raise UnsupportedMessage.

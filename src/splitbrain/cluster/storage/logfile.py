@@ -29,7 +29,7 @@ would report success without them (PostgreSQL's "fsyncgate" of 2018).
 that were written but never synced.  If they were acknowledged now, the next power loss could lose
 them.
 
-:mod:`.records` tells a corrupt file from a torn tail.
+:func:`scan` distinguishes a corrupt file from a torn tail.
 """
 
 from __future__ import annotations
@@ -106,6 +106,41 @@ def _record_at(view: memoryview, offset: int) -> Record | None:
 
 def scan(file: str, data: bytes) -> tuple[list[Record], int]:
     """All records up to the first invalid one, and the offset where they end.
+
+    A record is a 12-byte header and a payload:
+
+        magic 2 | type 1 | reserved 1 | length 4 | checksum 4 | payload
+
+    The checksum (CRC-32) covers the record's offset in the file, its type, its length and the payload.
+    The offset is part of it so that a log file which is stored as a value in another one is not read as
+    records.
+
+    Reading stops at the first invalid record.  It can have two causes; one is harmless, the other is a
+    loss of acknowledged data:
+
+    - A **torn tail**: the machine lost power while it wrote the last bytes.  They were never
+      acknowledged, and are cut off.  Valid records may follow them, because a disk writes pages in any
+      order.
+    - A **corrupt middle**: bits have changed in records that were written long ago.  Cutting the file
+      here would silently lose acknowledged data, so the store must not start (:class:`CorruptLog`).
+
+    To tell them apart, the writer adds a record of type ``SYNCED`` after each sync, and at the end of
+    each file that it replaces.  It has the offset up to which the file was durable.  If the invalid
+    record is below the offset of any such record, anywhere in the file, the file is corrupt; otherwise
+    it has a torn tail:
+
+    >>> log = pack(0, SYNCED, synced_payload(0))
+    >>> for payload in (b"first", b"second"):
+    ...     log += pack(len(log), 1, payload)
+    >>> scan("f", log.replace(b"first", b"worst"))[1]
+    20
+    >>> log += pack(len(log), SYNCED, synced_payload(len(log)))
+    >>> scan("f", log.replace(b"first", b"worst"))  # doctest: +ELLIPSIS
+    Traceback (most recent call last):
+    splitbrain.cluster.storage.logfile.CorruptLog: log file f is corrupt at byte 20: ...
+
+    Files of older formats have no such record.  There, any valid record after the invalid one is a sign
+    of corruption.
 
     Returns:
         The records, and ``len(data)`` or the offset of a torn tail, which the caller cuts off.

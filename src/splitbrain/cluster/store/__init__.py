@@ -3,10 +3,10 @@
 Each module imports only those below it::
 
     store                                    one node: carries out the effects of its peers
-    pdlink, gc, verbs                        placement driver, garbage collection, administration
+    pdlink, verbs                            placement driver, garbage collection, administration
     peer                                     one region on one store
     changes, transactions, reads, hashes     components of a peer
     proposals                                which client waits for which log entry
     effects, views                           what a peer requests; what its components share
-    regions, replies, split_keys, deadlocks  pure rules, and the deadlock detector
+    regions, replies, deadlocks              pure rules, and the deadlock detector
 """

@@ -47,6 +47,16 @@ class WaitGraph:
     """Edges between transactions, each with the key of the lock and the time at which it expires.
 
     ``now_ms`` is the time by any clock that does not go back, the same clock in all calls.
+
+    Edges expire, because the message that a wait is over may be lost.
+
+    >>> graph = WaitGraph(ttl_ms=1000)
+    >>> graph.detect(WaitForEntry(1, 2, b"b"), now_ms=0)
+    >>> graph.detect(WaitForEntry(2, 3, b"c"), now_ms=0)
+    >>> found = graph.detect(WaitForEntry(3, 1, b"a"), now_ms=500)
+    >>> found.lock_ts, [(edge.txn, edge.wait_for_txn) for edge in found.wait_chain]
+    (1, [(1, 2), (2, 3), (3, 1)])
+    >>> graph.detect(WaitForEntry(3, 1, b"a"), now_ms=2000)     # the others have expired
     """
 
     def __init__(self, ttl_ms: int = TTL_MS) -> None:

@@ -36,7 +36,7 @@ ITEMS_MAX = 16
 Item = tuple[Column, bytes, bytes]
 """Column, stored key, value."""
 
-_DIGITS = "0123456789abcdef"
+_DIGITS = [f"{branch:x}" for branch in range(FAN_OUT)]
 _HASH_BYTES = 16
 _AFTER_DIGITS = "g"
 """Sorts after every digit."""
@@ -59,7 +59,22 @@ class Node(NamedTuple):
 
 
 class Tree:
-    """The tree of some items, built in n log n; a node is hashed when it is first requested."""
+    """The tree of some items, built in n log n; a node is hashed when it is first requested.
+
+    A hash of column and key is the path of a stored key in the tree, with sixteen branches at each
+    level.  So a key that is missing on one replica does not move other keys.  A node is identified by
+    its path in hex digits, and its hash covers all items below it, values included.  Every node has the
+    hashes of its sixteen branches; a node with few items also has the items.  So trees with different
+    numbers of items can be compared.
+
+    >>> one = Tree([(Column.RAW, b"a", b"1"), (Column.RAW, b"b", b"2")])
+    >>> two = Tree([(Column.RAW, b"a", b"1"), (Column.RAW, b"b", b"3")])
+    >>> one.node().hash == two.node().hash, one.node().item_count
+    (False, 2)
+    >>> set(one.node().items) ^ set(two.node().items)  == {
+    ...     (Column.RAW, b"b", b"2"), (Column.RAW, b"b", b"3")}
+    True
+    """
 
     def __init__(self, items: Iterable[Item]) -> None:
         sorted_items = sorted(

@@ -19,6 +19,8 @@ used, and the reply repeats it.  And ids must not be used twice, so the store re
 
 A client, PD or the size of a region may request a split, which waits here for its ids.  A merge that PD
 requests is retried until no peer lags.
+
+Each store collects the garbage in its own replicas, without log entries; see :class:`Collector`.
 """
 
 from __future__ import annotations
@@ -29,9 +31,6 @@ from typing import Any, NamedTuple
 from splitbrain.cluster import messages as m
 from splitbrain.cluster.config import StoreConfig
 from splitbrain.cluster.messages import pd, pd_types
-from splitbrain.cluster.messages import pd as pd_gc
-from splitbrain.cluster.messages import pd as pd_stores
-from splitbrain.cluster.messages import pd_types as pd_errors
 from splitbrain.cluster.messages.region import Epoch, Region
 from splitbrain.cluster.messages.region import Peer as PeerMeta
 from splitbrain.cluster.mvcc.invariants import note_safe_point
@@ -51,6 +50,15 @@ from splitbrain.cluster.store.views import StoreView
 
 class Collector:
     """Collects the garbage of all peers of a store.
+
+    ``PdLink`` polls the placement driver for the safe point.  From then on the store's peers refuse the
+    requests that ``mvcc.safe_point`` rules out.  Their garbage is removed region by region, a few keys
+    with each tick.
+
+    Garbage is only removed from the state in memory.  The next snapshot of the region makes that
+    durable, and contains the safe point.  So a restarted store, and a replica that installs a leader's
+    snapshot, know how far the state has been collected.  Garbage that was collected since the last
+    snapshot returns after a crash, and is collected again.
 
     Attributes:
         safe_point: the largest one from the placement driver.
@@ -102,14 +110,14 @@ class Collector:
 
 
 PD_REPLIES = (
-    pd_stores.BootstrapReply,
-    pd_stores.PutStoreReply,
-    pd_stores.StoreHeartbeatReply,
-    pd_stores.RegionHeartbeatReply,
-    pd_stores.AskSplitReply,
+    pd.BootstrapReply,
+    pd.PutStoreReply,
+    pd.StoreHeartbeatReply,
+    pd.RegionHeartbeatReply,
+    pd.AskSplitReply,
     pd.TsoReply,
     pd.GetRegionReply,
-    pd_gc.GetGcSafePointReply,
+    pd.GetGcSafePointReply,
 )
 RETRY_PERIODS = 0.5
 """A request without a reply is sent again after this part of a store heartbeat's period."""
@@ -218,7 +226,7 @@ class PdLink:
             self._send_to_pd(pd.GetRegion(b""))
         if self._gc_period_ns and config.mode == "txn" and now_ns >= self._next_gc_poll_ns:
             self._next_gc_poll_ns = now_ns + self._gc_period_ns
-            self._send_to_pd(pd_gc.GetGcSafePoint())
+            self._send_to_pd(pd.GetGcSafePoint())
 
     def _send_to_pd(self, request: Any) -> None:
         self._send(self._config.pd[self._pd_index], request)
@@ -229,14 +237,14 @@ class PdLink:
         own_meta = _store_meta(config, config.node)
         if self._registered:
             stats = pd_types.StoreStats(region_count=len(self._peers))
-            self._send_to_pd(pd_stores.StoreHeartbeat(own_meta.id, stats))
+            self._send_to_pd(pd.StoreHeartbeat(own_meta.id, stats))
         elif self._bootstrapped or config.node not in config.founders:
-            self._send_to_pd(pd_stores.PutStore(own_meta))
+            self._send_to_pd(pd.PutStore(own_meta))
         else:
             metas = [_store_meta(config, node) for node in config.founders]
             region = first_region([meta.id for meta in metas])
             other_metas = tuple(meta for meta in metas if meta.id != own_meta.id)
-            self._send_to_pd(pd_stores.Bootstrap(own_meta, region, others=other_metas))
+            self._send_to_pd(pd.Bootstrap(own_meta, region, others=other_metas))
 
     def _send_region_heartbeat(self, peer: Peer, region: Region, now_ns: int) -> None:
         raft, config = peer.raft, self._config
@@ -263,7 +271,7 @@ class PdLink:
             (tuple(down_peers), tuple(pending_peers)),
             (peer.state.size_bytes, len(peer.state)),
         )
-        self._send_to_pd(pd_stores.RegionHeartbeat(region, leader, raft.term, *lagging, *sizes))
+        self._send_to_pd(pd.RegionHeartbeat(region, leader, raft.term, *lagging, *sizes))
 
     # -- splits and merges -------------------------------------------------------------------------
 
@@ -320,10 +328,10 @@ class PdLink:
                 split.refuse(m.NotLeader("", region_id))
                 continue
             self._ids_region_id, self._ids_requested_ns = region_id, now_ns
-            self._send_to_pd(pd_stores.AskSplit(peer.region, len(split.keys)))
+            self._send_to_pd(pd.AskSplit(peer.region, len(split.keys)))
             return
 
-    def _on_ids(self, reply: pd_stores.AskSplitReply) -> None:
+    def _on_ids(self, reply: pd.AskSplitReply) -> None:
         if not self._ids_region_id:
             return
         split = self._pending_splits.pop(self._ids_region_id, _PendingSplit(()))
@@ -401,20 +409,20 @@ class PdLink:
 
     def on_reply(self, reply: Any) -> None:
         error, config = reply.error, self._config
-        if isinstance(error, pd_errors.PdNotLeader):
+        if isinstance(error, pd_types.PdNotLeader):
             if error.leader in config.pd:
                 self._pd_index = config.pd.index(error.leader)
                 self._has_reply = True
             return
         self._has_reply = True
         match reply:
-            case pd_stores.RegionHeartbeatReply():
+            case pd.RegionHeartbeatReply():
                 self._carry_out_step(reply)
-            case pd_stores.AskSplitReply():
+            case pd.AskSplitReply():
                 self._on_ids(reply)
             case pd.TsoReply():
                 self._on_timestamp(reply)
-            case pd_gc.GetGcSafePointReply():
+            case pd.GetGcSafePointReply():
                 if error is None:
                     self._collector.update_safe_point(reply.safe_point)
             case pd.GetRegionReply():
@@ -424,21 +432,21 @@ class PdLink:
             case _:
                 self._on_registration(reply, error)
 
-    def _on_registration(self, reply: Any, error: pd_errors.PdError | None) -> None:
-        if isinstance(reply, pd_stores.BootstrapReply):
+    def _on_registration(self, reply: Any, error: pd_types.PdError | None) -> None:
+        if isinstance(reply, pd.BootstrapReply):
             self._bootstrapped = error is None or isinstance(
-                error, pd_errors.PdAlreadyBootstrapped
+                error, pd_types.PdAlreadyBootstrapped
             )
             self._next_heartbeat_ns = 0
-        elif isinstance(reply, pd_stores.PutStoreReply):
+        elif isinstance(reply, pd.PutStoreReply):
             self._registered = error is None
-        elif isinstance(error, pd_errors.PdNotBootstrapped):
+        elif isinstance(error, pd_types.PdNotBootstrapped):
             self._bootstrapped = self._registered = False
         elif reply.term != self._pd_term:  # a new leader of PD knows nothing of the regions
             self._pd_term = reply.term
             self._reported_ns.clear()
 
-    def _carry_out_step(self, reply: pd_stores.RegionHeartbeatReply) -> None:
+    def _carry_out_step(self, reply: pd.RegionHeartbeatReply) -> None:
         """Do the next step of the region's operator; later heartbeats show PD whether it is done."""
         peer, step = self._peers.get(reply.region_id), reply.step
         if step is None or peer is None or peer.region is None:

@@ -1,4 +1,4 @@
-"""How splits, merges and changes of peers change a region's description; pure functions.
+"""How splits, merges and changes of peers change a region, and where to split it; pure functions.
 
 The epoch's counters are TiKV's.  A split raises ``version`` by the number of new regions, in all parts.
 A change of peers raises ``conf_version`` by the number of changes, and leaving a joint configuration
@@ -10,6 +10,15 @@ RollbackMerge raises ``version`` by one more.  After a merge ``version`` is abov
     >>> (left.id, left.end, left.peers), (right.id, right.start, right.epoch.version)
     ((7, b'm', (Peer(id=8, store_id=1, role=<PeerRole.VOTER: 0>), \
 Peer(id=9, store_id=2, role=<PeerRole.VOTER: 0>))), (1, b'm', 2))
+
+A region is split at the key that halves its state, or at a recently written key.  The search for the
+middle is linear in the number of stored keys before it.  A user's key has many stored keys, in several
+columns, and a split never separates them.
+
+    >>> state = Columns()
+    >>> state.apply([(Column.RAW, b"%d" % n, b"x" * size) for n, size in enumerate((1, 1, 1, 9))])
+    >>> middle_by_keys(state), middle_by_bytes(state)
+    (b'2', b'3')
 """
 
 from __future__ import annotations

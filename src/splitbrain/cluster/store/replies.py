@@ -5,8 +5,7 @@ from __future__ import annotations
 from typing import Any, TypeAlias, get_args
 
 from splitbrain.cluster import messages as m
-from splitbrain.cluster.messages import raw, txn
-from splitbrain.cluster.messages import region as region_admin
+from splitbrain.cluster.messages import raw, region, txn
 from splitbrain.cluster.messages.raw import (
     RawAnswer,
     RawBatchAnswer,
@@ -44,7 +43,7 @@ REPLY: dict[type, Any] = {
     for module, requests in (
         (raw, RAW_REQUESTS),
         (txn, TXN_REQUESTS),
-        (region_admin, REGIONAL_REQUESTS),
+        (region, REGIONAL_REQUESTS),
     )
     for request in requests
 }
@@ -178,7 +177,7 @@ def size_of(request: Request | RegionalRequest) -> int:
             | txn.CheckSecondaryLocks()
             | txn.ResolveLock()
             | txn.PessimisticRollback()
-            | region_admin.SplitRegion()
+            | region.SplitRegion()
         ):
             return sum(map(len, request.keys))
     return 0

@@ -39,9 +39,15 @@ import msgspec
 
 from splitbrain.cluster import messages as m
 from splitbrain.cluster.config import StoreConfig
-from splitbrain.cluster.messages import region as region_admin
-from splitbrain.cluster.messages import txn as safe_ts
-from splitbrain.cluster.messages.region import Region
+from splitbrain.cluster.messages.region import (
+    Region,
+    RegionalRequest,
+    SplitRegion,
+    SplitRegionReply,
+    UnsafeDestroyRange,
+    UnsafeDestroyRangeReply,
+)
+from splitbrain.cluster.messages.txn import SafeTs, SafeTsBatch, StoreSafeTs, StoreSafeTsReply
 from splitbrain.cluster.mvcc.codec import encode_key
 from splitbrain.cluster.mvcc.service import Mvcc
 from splitbrain.cluster.raft.core import Raft
@@ -140,7 +146,7 @@ class Store:
         """Peers whose writes wait until the log is synced."""
         self._flush_armed = False
         self._outbox: dict[str, list[m.RegionMessage]] = {}
-        self._safe_ts_outbox: dict[str, list[safe_ts.SafeTs]] = {}
+        self._safe_ts_outbox: dict[str, list[SafeTs]] = {}
         # Peers that have ended, that do not exist yet, and that will end soon.
         self._tombstones: dict[int, PeerMetadata] = {}
         self._early_votes: dict[int, m.RegionMessage] = {}
@@ -150,14 +156,14 @@ class Store:
         self._handlers: dict[type, Callable[[str, Any], None]] = {
             m.RaftBatch: self._on_raft,
             **dict.fromkeys((*RAW_REQUESTS, *TXN_REQUESTS), self._on_request),
-            region_admin.SplitRegion: self._on_split_region,
-            region_admin.UnsafeDestroyRange: self._on_destroy_range,
+            SplitRegion: self._on_split_region,
+            UnsafeDestroyRange: self._on_destroy_range,
             **dict.fromkeys(PD_REPLIES, self._on_pd_reply),
             **dict.fromkeys((m.MergeAsk, m.MergeLost), self._on_merge_message),
             m.ReadAsk: self._on_read_ask,
             m.ReadGrant: self._on_read_grant,
-            safe_ts.SafeTsBatch: self._on_safe_ts,
-            safe_ts.StoreSafeTs: self._on_store_safe_ts,
+            SafeTsBatch: self._on_safe_ts,
+            StoreSafeTs: self._on_store_safe_ts,
             **dict.fromkeys(WAIT_MESSAGES, self.deadlocks.on_message),
             m.Echo: lambda sender, echo: self._send(sender, m.EchoReply(echo.nonce)),
             **dict.fromkeys((m.EchoReply, m.Probe), lambda sender, message: None),
@@ -272,9 +278,7 @@ class Store:
         else:
             self._refuse(sender, request, error)
 
-    def _refusal(
-        self, request: Request | region_admin.SplitRegion, *, raw: bool
-    ) -> m.RegionError | None:
+    def _refusal(self, request: Request | SplitRegion, *, raw: bool) -> m.RegionError | None:
         """Why this store cannot serve ``request``, independent of its peer."""
         if not self._is_recovered:
             return m.ServerIsBusy("recovering")
@@ -286,7 +290,7 @@ class Store:
         return None if context.region_id in self.peers else m.RegionNotFound(context.region_id)
 
     def _refuse(
-        self, sender: str, request: Request | region_admin.RegionalRequest, error: m.RegionError
+        self, sender: str, request: Request | RegionalRequest, error: m.RegionError
     ) -> None:
         """Answer with the error; an EpochNotMatch also names the region's neighbours."""
         if isinstance(error, m.EpochNotMatch) and error.regions:
@@ -295,7 +299,7 @@ class Store:
         self.bad_input_log.warn_refused(request, error)
         self._send(sender, refusal_reply(request, error))
 
-    def _on_split_region(self, sender: str, request: region_admin.SplitRegion) -> None:
+    def _on_split_region(self, sender: str, request: SplitRegion) -> None:
         error = self._refusal(request, raw=request.raw)
         if error is None:
             error = self._split_region(sender, request, self.peers[request.context.region_id])
@@ -304,7 +308,7 @@ class Store:
         self.work()
 
     def _split_region(
-        self, sender: str, request: region_admin.SplitRegion, peer: Peer
+        self, sender: str, request: SplitRegion, peer: Peer
     ) -> m.RegionError | None:
         error = peer.refusal(request)
         if error is not None:
@@ -325,7 +329,7 @@ class Store:
                 return
             new_regions = self.view.overlapping_regions(old_region.start, old_region.end)
             new_regions.sort(key=lambda region: region.start)
-            self._send(sender, region_admin.SplitRegionReply(tuple(new_regions)))
+            self._send(sender, SplitRegionReply(tuple(new_regions)))
 
         if not keys:
             on_split(None)
@@ -334,7 +338,7 @@ class Store:
             return m.OtherError("no placement driver gives ids to new regions")
         return self.pdlink.request_split(old_region.id, tuple(keys), on_split, old_region.epoch)
 
-    def _on_destroy_range(self, sender: str, request: region_admin.UnsafeDestroyRange) -> None:
+    def _on_destroy_range(self, sender: str, request: UnsafeDestroyRange) -> None:
         wanted_store_id, own_store_id = request.context.store_id, self._store_id
         if not self._is_recovered:
             self._refuse(sender, request, m.ServerIsBusy("recovering"))
@@ -352,12 +356,12 @@ class Store:
             nonlocal pending_count
             pending_count -= 1
             if not pending_count:
-                self._send(sender, region_admin.UnsafeDestroyRangeReply())
+                self._send(sender, UnsafeDestroyRangeReply())
 
         for peer in peers:
             peer.destroy_range(start, end, on_peer_done)
         if not peers:
-            self._send(sender, region_admin.UnsafeDestroyRangeReply())
+            self._send(sender, UnsafeDestroyRangeReply())
         self.work()
 
     # -- messages for peers, except those of their Raft cores --------------------------------------
@@ -387,16 +391,16 @@ class Store:
         if grant.region_id in self.peers:
             self.peers[grant.region_id].reads.on_grant(grant)
 
-    def _on_safe_ts(self, sender: str, batch: safe_ts.SafeTsBatch) -> None:
+    def _on_safe_ts(self, sender: str, batch: SafeTsBatch) -> None:
         for update in batch.marks:
             if update.region_id in self.peers:
                 self.peers[update.region_id].reads.learn_safe_ts(update)
 
-    def _on_store_safe_ts(self, sender: str, request: safe_ts.StoreSafeTs) -> None:
+    def _on_store_safe_ts(self, sender: str, request: StoreSafeTs) -> None:
         """The smallest safe timestamp of all peers in a range; 0 if there are none."""
         regions = self.view.overlapping_regions(request.start, request.end)
         safe_times = [self.peers[region.id].reads.safe_ts() for region in regions]
-        self._send(sender, safe_ts.StoreSafeTsReply(min(safe_times, default=0)))
+        self._send(sender, StoreSafeTsReply(min(safe_times, default=0)))
 
     # -- turns -------------------------------------------------------------------------------------
 
@@ -415,7 +419,7 @@ class Store:
         if self._safe_ts_outbox:
             safe_ts_outbox, self._safe_ts_outbox = self._safe_ts_outbox, {}
             for node, updates in safe_ts_outbox.items():
-                self._send(node, safe_ts.SafeTsBatch(tuple(updates)))
+                self._send(node, SafeTsBatch(tuple(updates)))
 
     def _flush(self) -> None:
         """The turn ends: pass the queued requests to the Raft cores."""
@@ -452,7 +456,7 @@ class Store:
 
     def _post(self, peer: Peer, effect: effects.Post) -> None:
         to, message = effect.to, effect.message
-        if isinstance(message, safe_ts.SafeTs):
+        if isinstance(message, SafeTs):
             self._safe_ts_outbox.setdefault(to, []).append(message)
         else:
             self._outbox.setdefault(to, []).append(message)

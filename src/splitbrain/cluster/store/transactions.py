@@ -1,6 +1,6 @@
 """Transactions: latch the keys, decide by ``mvcc``'s rules, propose ONE batch, answer once applied.
 
-``mvcc.decision`` has the contract.  A request that may write passes these stages:
+``mvcc.view`` has the contract.  A request that may write passes these stages:
 
 1.  *latched*: it waits until it holds the latches of all its keys.
 2.  *queued*: it waits for the end of the turn, like all writes.

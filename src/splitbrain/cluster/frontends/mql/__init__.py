@@ -5,15 +5,11 @@ raises ``Unsupported`` during compilation, and so does an operand during evaluat
 known to equal MongoDB's.
 
 errors.py       errors and their codes
-values.py       BSON's types and their order
+values.py       BSON's types, their order, and dotted paths
 arithmetic.py   arithmetic with MongoDB's result types
-paths.py        dotted paths, and sorting by them
-patterns.py     regular expressions
-functions.py    expression operators that take evaluated arguments
+functions.py    expression operators that take evaluated arguments, and regular expressions
 expressions.py  aggregation expressions
 queries.py      query filters
-modifiers.py    update operators, applied to one value
-updates.py      updates, replacements and upserts
-projections.py  projections of ``find`` and ``$project``
-pipelines.py    aggregation stages
+updates.py      update operators, replacements and upserts
+pipelines.py    aggregation stages, and projections
 """

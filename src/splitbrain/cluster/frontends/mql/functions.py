@@ -1,4 +1,7 @@
-"""Expression operators that take evaluated arguments, such as ``$add`` and ``$concat``."""
+"""Expression operators that take evaluated arguments, such as ``$add`` and ``$concat``.
+
+Regular expressions are limited to the part of PCRE's syntax that can be translated exactly to Python's.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Aggregation pipelines over one collection."""
+"""Aggregation pipelines over one collection, and the projections of ``find`` and ``$project``."""
 
 from __future__ import annotations
 

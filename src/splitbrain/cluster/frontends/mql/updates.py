@@ -1,4 +1,7 @@
-"""Updates by operators, replacements, and the documents that upserts insert."""
+"""Updates by operators, replacements, and the documents that upserts insert.
+
+An update operator is compiled into a function from a field's old value to its new one.
+"""
 
 from __future__ import annotations
 

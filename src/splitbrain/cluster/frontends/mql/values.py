@@ -1,4 +1,4 @@
-"""BSON's types as PyMongo decodes them, and the order in which MongoDB compares them.
+"""BSON's types as PyMongo decodes them, their order in MongoDB, and dotted paths in documents.
 
 Python's own comparisons must not be used on these values: there ``True == 1``, NaN differs from itself,
 and the order of a dictionary's fields is ignored.

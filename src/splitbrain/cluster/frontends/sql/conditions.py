@@ -1,4 +1,4 @@
-"""From the WHERE of a statement to the keys that have to be read.
+"""From the WHERE of a statement to the keys that have to be read, and the rows that meet it.
 
 The condition is evaluated again over each row that was read, so a condition that is not recognised here
 costs time, but never gives a wrong result.

@@ -190,7 +190,7 @@ def _change_case(node: exp.Expr, scope: Scope) -> Expression:
 
 
 def _session_function(node: exp.Expr, scope: Scope) -> Expression:
-    """A function that ``grammar`` has given a canonical name."""
+    """A function that the grammar has given a canonical name."""
     if node.name != "inserted_value":
         return scope.context.functions[node.name]
     return scope.column(node.expressions[0], INSERTED)

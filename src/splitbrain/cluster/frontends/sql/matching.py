@@ -1,4 +1,21 @@
-"""Matches the tokens of a statement against ``grammar``, and produces its canonical form."""
+"""The allowlist of SQL syntax, and the matcher that gives a statement its canonical form.
+
+sqlglot reads many dialects, so its tree is not enough to decide what a statement means in MySQL.  It
+drops ``AND CHAIN`` from ``ROLLBACK``, reads ``INT8`` as ``TINYINT``, accepts ``IN (1,,2)``, and groups
+``a = b < c`` from the right.  A statement therefore has to match this grammar first.  Matching rewrites
+it into a canonical form, with quoted names, placeholders for literals, and explicit parentheses around
+chained comparisons.  sqlglot builds trees from that form only.
+
+    WORD  'symbol'    a token
+    a b   a | b       a sequence; the first alternative that matches
+    [a]   {a}         optional; repeated any number of times
+    label=a           record the match as a ``Part`` with this label
+    ~a   "text"       omit the match from the canonical form; add text to it
+    &a   !a           look ahead: a must match, or must not match
+    ^                 parenthesize what the rule has matched so far
+
+The terminals, such as ``name`` and ``literal``, are in ``_TERMINALS``.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""CREATE and DROP of databases and tables."""
+"""CREATE, DROP, SHOW and DESCRIBE, within the limits that MariaDB and InnoDB enforce."""
 
 from __future__ import annotations
 

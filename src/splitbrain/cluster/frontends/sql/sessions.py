@@ -9,7 +9,8 @@ from typing import Any, Final
 from pymysql.constants import ER
 from sqlglot import exp
 
-from splitbrain.cluster import Client, TxnOptions
+from splitbrain.cluster.client.options import TxnOptions
+from splitbrain.cluster.connection import Client
 from splitbrain.cluster.frontends.refusals import (
     READ_ONLY_TRANSACTION,
     TRANSACTION_IN_PROGRESS,

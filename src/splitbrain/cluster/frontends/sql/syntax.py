@@ -1,4 +1,4 @@
-"""Parses a statement.  Its tokens must match ``grammar``, and its tree the allowlist below."""
+"""Parses a statement.  Its tokens must match the grammar, and its tree the allowlist below."""
 
 from __future__ import annotations
 
