@@ -11,9 +11,9 @@ import pymysql
 import pytest
 from pymysql.constants import COMMAND
 
-from splitbrain.cluster.frontends.refusals import SqlError
 from splitbrain.cluster.frontends.serving import ServerOptions
 from splitbrain.cluster.frontends.sql import syntax
+from splitbrain.cluster.frontends.sql.errors import SqlError
 from splitbrain.cluster.frontends.sql.matching import Part
 from splitbrain.errors import Definite, RequestError, Undetermined
 from tests.certificates import certificate

@@ -10,8 +10,8 @@ import msgspec
 from sqlglot import exp
 
 from splitbrain._compat.sql.trees import context_of, sql_of
-from splitbrain.cluster.frontends.refusals import SqlError
 from splitbrain.cluster.frontends.sql import conditions
+from splitbrain.cluster.frontends.sql.errors import SqlError
 from splitbrain.cluster.frontends.sql.expressions import compiled
 from splitbrain.cluster.frontends.sql.scope import Context, Scope
 from splitbrain.cluster.frontends.sql.values import ANY, Type, displayed

@@ -10,7 +10,7 @@ from pymysql.constants import ER, FIELD_TYPE
 
 from splitbrain._compat.sql.expressions import as_bytes
 from splitbrain.cluster.frontends import mysql_packets
-from splitbrain.cluster.frontends.refusals import SqlError
+from splitbrain.cluster.frontends.sql.errors import SqlError
 from splitbrain.cluster.frontends.sql.values import ANY, DOUBLE, Type
 
 

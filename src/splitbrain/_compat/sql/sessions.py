@@ -9,8 +9,8 @@ from sqlglot import exp
 from splitbrain._compat.sql.statements import Result, result_of
 from splitbrain._compat.sql.trees import context_of, sql_of
 from splitbrain.cluster import Client
-from splitbrain.cluster.frontends.refusals import SqlError
 from splitbrain.cluster.frontends.sql import sessions, variables
+from splitbrain.cluster.frontends.sql.errors import SqlError
 
 _SHOWN_AS_TEXT: Final = (
     "innodb_rollback_on_timeout",

@@ -10,9 +10,9 @@ from sqlglot import exp
 
 from splitbrain._compat.sql.expressions import plain
 from splitbrain._compat.sql.trees import context_of, refuse_others, sql_of, table_name
-from splitbrain.cluster.frontends.refusals import unsupported
 from splitbrain.cluster.frontends.sql import schema, scope
 from splitbrain.cluster.frontends.sql.conditions import existing_table
+from splitbrain.cluster.frontends.sql.errors import unsupported
 from splitbrain.cluster.frontends.sql.queries import Query
 from splitbrain.cluster.frontends.sql.sessions import PLANS
 from splitbrain.cluster.frontends.sql.values import COLUMN, Type

@@ -6,8 +6,8 @@ import sqlglot
 from pymysql.constants import ER
 from sqlglot import TokenType, exp
 
-from splitbrain.cluster.frontends.refusals import SUPPORTED, SqlError, unsupported
 from splitbrain.cluster.frontends.sql import syntax
+from splitbrain.cluster.frontends.sql.errors import SUPPORTED, SqlError, unsupported
 from splitbrain.cluster.frontends.sql.scope import Context
 from splitbrain.cluster.frontends.sql.values import Expression
 from splitbrain.cluster.frontends.sql.variables import Variables

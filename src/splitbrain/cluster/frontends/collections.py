@@ -35,7 +35,7 @@ from splitbrain.cluster.frontends.mql.values import (
     encoded,
     sort_key,
 )
-from splitbrain.cluster.frontends.refusals import SqlError
+from splitbrain.cluster.frontends.sql.errors import SqlError
 from splitbrain.cluster.frontends.tables import Name, Row, Span, Table, Tables
 
 Reply: TypeAlias = dict[str, Any]

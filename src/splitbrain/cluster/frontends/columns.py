@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from pymysql.constants import ER
 
-from splitbrain.cluster.frontends.refusals import SqlError, unsupported
+from splitbrain.cluster.frontends.sql.errors import SqlError, unsupported
 from splitbrain.cluster.frontends.sql.values import (
     ANY,
     NUMBER,

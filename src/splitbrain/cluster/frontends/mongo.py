@@ -39,8 +39,8 @@ from splitbrain.cluster.frontends.mql.errors import (
     Unsupported,
 )
 from splitbrain.cluster.frontends.mql.values import DOCUMENT_BYTES_MAX
-from splitbrain.cluster.frontends.refusals import CONFLICTS, MALFORMED, SqlError
 from splitbrain.cluster.frontends.sockets import streams
+from splitbrain.cluster.frontends.sql.errors import CONFLICTS, MALFORMED, SqlError
 from splitbrain.cluster.frontends.tables import Table, Tables, Transactions, purge
 from splitbrain.errors import Definite, Undetermined
 

@@ -26,14 +26,14 @@ from pymysql.constants import CLIENT, COMMAND, ER, SERVER_STATUS
 
 from splitbrain.cluster.connection import Client
 from splitbrain.cluster.frontends import mysql_packets as packets
-from splitbrain.cluster.frontends.refusals import (
+from splitbrain.cluster.frontends.sockets import exactly, streams
+from splitbrain.cluster.frontends.sql.errors import (
     MALFORMED,
     SUPPORTED,
     SqlError,
     of_refusal,
     unsupported,
 )
-from splitbrain.cluster.frontends.sockets import exactly, streams
 from splitbrain.cluster.frontends.sql.scope import Result
 from splitbrain.cluster.frontends.sql.sessions import Session
 from splitbrain.cluster.frontends.sql.syntax import parsed

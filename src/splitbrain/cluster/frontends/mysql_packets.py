@@ -17,7 +17,7 @@ from typing import Any, Final
 import msgspec
 from pymysql.constants import CLIENT, ER, FIELD_TYPE, FLAG
 
-from splitbrain.cluster.frontends.refusals import SqlError, unsupported
+from splitbrain.cluster.frontends.sql.errors import SqlError, unsupported
 from splitbrain.cluster.frontends.sql.strings import PACKET_BYTES_MAX
 from splitbrain.cluster.frontends.sql.syntax import Statement
 from splitbrain.cluster.frontends.sql.values import (

@@ -9,7 +9,7 @@ from collections.abc import Callable, Mapping, Sequence
 from decimal import Decimal
 from typing import Any, Final
 
-from splitbrain.cluster.frontends.refusals import unsupported
+from splitbrain.cluster.frontends.sql.errors import unsupported
 from splitbrain.cluster.frontends.sql.values import (
     ANY,
     DOUBLE,

@@ -7,7 +7,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from decimal import Decimal
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from splitbrain.cluster.frontends.refusals import unsupported
+from splitbrain.cluster.frontends.sql.errors import unsupported
 from splitbrain.cluster.frontends.sql.strings import common_type, compare_strings, converted
 from splitbrain.cluster.frontends.sql.values import (
     ANY,

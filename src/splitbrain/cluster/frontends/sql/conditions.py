@@ -17,8 +17,8 @@ from pymysql.constants import ER
 from sqlglot import exp
 
 from splitbrain.cluster.frontends.columns import indexed, stored
-from splitbrain.cluster.frontends.refusals import SqlError, unsupported
 from splitbrain.cluster.frontends.sql.comparisons import truth
+from splitbrain.cluster.frontends.sql.errors import SqlError, unsupported
 from splitbrain.cluster.frontends.sql.expressions import compiled, operands_of
 from splitbrain.cluster.frontends.sql.scope import Scope, folded
 from splitbrain.cluster.frontends.sql.values import ANY, as_bytes, displayed

@@ -11,8 +11,8 @@ from typing import Any, Final
 
 from sqlglot import exp
 
-from splitbrain.cluster.frontends.refusals import unsupported
 from splitbrain.cluster.frontends.sql import arithmetic, comparisons, strings
+from splitbrain.cluster.frontends.sql.errors import unsupported
 from splitbrain.cluster.frontends.sql.scope import INSERTED, Scope
 from splitbrain.cluster.frontends.sql.values import (
     ANY,

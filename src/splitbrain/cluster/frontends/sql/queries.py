@@ -13,7 +13,6 @@ from pymysql.constants import ER
 from sqlglot import exp
 
 from splitbrain.cluster.frontends.columns import base_type
-from splitbrain.cluster.frontends.refusals import SqlError, unsupported
 from splitbrain.cluster.frontends.sql import arithmetic
 from splitbrain.cluster.frontends.sql.comparisons import order_of
 from splitbrain.cluster.frontends.sql.conditions import (
@@ -22,6 +21,7 @@ from splitbrain.cluster.frontends.sql.conditions import (
     has_inexact_bound,
     visible,
 )
+from splitbrain.cluster.frontends.sql.errors import SqlError, unsupported
 from splitbrain.cluster.frontends.sql.expressions import compiled
 from splitbrain.cluster.frontends.sql.matching import Part
 from splitbrain.cluster.frontends.sql.scope import Context, Result, Scope, folded

@@ -16,9 +16,9 @@ from splitbrain.cluster.frontends.columns import (
     is_plain_key,
     stored,
 )
-from splitbrain.cluster.frontends.refusals import NO_PRIMARY_KEY, SqlError, unsupported
 from splitbrain.cluster.frontends.sql.comparisons import truth
 from splitbrain.cluster.frontends.sql.conditions import existing_table, reject_system_database
+from splitbrain.cluster.frontends.sql.errors import NO_PRIMARY_KEY, SqlError, unsupported
 from splitbrain.cluster.frontends.sql.expressions import compiled
 from splitbrain.cluster.frontends.sql.matching import Part
 from splitbrain.cluster.frontends.sql.scope import Context, Result, Scope, folded, type_of

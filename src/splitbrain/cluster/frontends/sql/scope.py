@@ -9,7 +9,7 @@ import msgspec
 from pymysql.constants import ER
 from sqlglot import exp
 
-from splitbrain.cluster.frontends.refusals import SqlError, unsupported
+from splitbrain.cluster.frontends.sql.errors import SqlError, unsupported
 from splitbrain.cluster.frontends.sql.syntax import Statement
 from splitbrain.cluster.frontends.sql.tokens import Token
 from splitbrain.cluster.frontends.sql.values import (

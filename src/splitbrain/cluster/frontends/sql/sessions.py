@@ -11,14 +11,14 @@ from sqlglot import exp
 
 from splitbrain.cluster.client.options import TxnOptions
 from splitbrain.cluster.connection import Client
-from splitbrain.cluster.frontends.refusals import (
+from splitbrain.cluster.frontends.sql import schema
+from splitbrain.cluster.frontends.sql.conditions import existing_table
+from splitbrain.cluster.frontends.sql.errors import (
     READ_ONLY_TRANSACTION,
     TRANSACTION_IN_PROGRESS,
     SqlError,
     unsupported,
 )
-from splitbrain.cluster.frontends.sql import schema
-from splitbrain.cluster.frontends.sql.conditions import existing_table
 from splitbrain.cluster.frontends.sql.expressions import compiled
 from splitbrain.cluster.frontends.sql.matching import Part
 from splitbrain.cluster.frontends.sql.queries import Query

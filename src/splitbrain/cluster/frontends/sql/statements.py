@@ -12,8 +12,8 @@ from pymysql.constants import ER
 from sqlglot import exp
 
 from splitbrain.cluster.frontends.columns import is_plain_key, stored
-from splitbrain.cluster.frontends.refusals import SqlError, unsupported
 from splitbrain.cluster.frontends.sql.conditions import Selection, visible
+from splitbrain.cluster.frontends.sql.errors import SqlError, unsupported
 from splitbrain.cluster.frontends.sql.expressions import compiled
 from splitbrain.cluster.frontends.sql.scope import INSERTED, Context, Result, Scope, folded
 from splitbrain.cluster.frontends.sql.values import Expression, as_bytes, is_utf8

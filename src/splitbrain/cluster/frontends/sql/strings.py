@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 from decimal import Decimal
 from typing import Any, Final
 
-from splitbrain.cluster.frontends.refusals import unsupported
+from splitbrain.cluster.frontends.sql.errors import unsupported
 from splitbrain.cluster.frontends.sql.values import (
     ANY,
     COLUMN,

@@ -10,7 +10,7 @@ import sqlglot
 from pymysql.constants import ER
 from sqlglot import exp
 
-from splitbrain.cluster.frontends.refusals import SUPPORTED, SqlError, unsupported
+from splitbrain.cluster.frontends.sql.errors import SUPPORTED, SqlError, unsupported
 from splitbrain.cluster.frontends.sql.matching import Mismatch, Part, match
 from splitbrain.cluster.frontends.sql.tokens import Token, position, tokenize
 

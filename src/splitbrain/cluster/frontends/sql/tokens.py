@@ -9,7 +9,7 @@ from typing import Any, Final, Literal
 import msgspec
 from pymysql.constants import ER
 
-from splitbrain.cluster.frontends.refusals import SqlError
+from splitbrain.cluster.frontends.sql.errors import SqlError
 
 _RESERVED: Final = frozenset(
     """

@@ -15,7 +15,7 @@ from typing import Any, Final, Literal, TypeAlias
 
 import msgspec
 
-from splitbrain.cluster.frontends.refusals import unsupported
+from splitbrain.cluster.frontends.sql.errors import unsupported
 
 Number: TypeAlias = int | Decimal | float
 Collation: TypeAlias = Literal["nopad", "pad", "general", "other", "date"]

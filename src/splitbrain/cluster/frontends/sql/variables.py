@@ -12,7 +12,7 @@ from typing import Any, Final
 import msgspec
 from pymysql.constants import ER
 
-from splitbrain.cluster.frontends.refusals import SqlError, unsupported
+from splitbrain.cluster.frontends.sql.errors import SqlError, unsupported
 from splitbrain.cluster.frontends.sql.strings import PACKET_BYTES_MAX
 from splitbrain.cluster.frontends.sql.values import (
     LITERAL,
