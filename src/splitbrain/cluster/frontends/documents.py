@@ -12,7 +12,6 @@ from typing import Any, Final
 
 import bson
 
-from splitbrain.cluster.frontends.columns import is_plain_key, stored
 from splitbrain.cluster.frontends.mql.errors import (
     BAD_VALUE,
     INVALID_DOCUMENT,
@@ -33,6 +32,7 @@ from splitbrain.cluster.frontends.mql.values import (
     sort_key,
     type_of,
 )
+from splitbrain.cluster.frontends.sql.columns import is_plain_key, stored
 from splitbrain.cluster.frontends.tables import Column, Row, Table
 
 # -- queries -----------------------------------------------------------------------------------

@@ -16,7 +16,7 @@ import msgspec
 from pymysql.constants import ER
 from sqlglot import exp
 
-from splitbrain.cluster.frontends.columns import indexed, stored
+from splitbrain.cluster.frontends.sql.columns import indexed, stored
 from splitbrain.cluster.frontends.sql.comparisons import truth
 from splitbrain.cluster.frontends.sql.errors import SqlError, unsupported
 from splitbrain.cluster.frontends.sql.expressions import compiled, operands_of

@@ -12,8 +12,8 @@ import msgspec
 from pymysql.constants import ER
 from sqlglot import exp
 
-from splitbrain.cluster.frontends.columns import base_type
 from splitbrain.cluster.frontends.sql import arithmetic
+from splitbrain.cluster.frontends.sql.columns import base_type
 from splitbrain.cluster.frontends.sql.comparisons import order_of
 from splitbrain.cluster.frontends.sql.conditions import (
     ALL,

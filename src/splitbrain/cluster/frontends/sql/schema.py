@@ -9,7 +9,7 @@ from typing import Any, Final
 import msgspec
 from pymysql.constants import ER
 
-from splitbrain.cluster.frontends.columns import (
+from splitbrain.cluster.frontends.sql.columns import (
     BLOB_BYTES,
     base_type,
     capacity,

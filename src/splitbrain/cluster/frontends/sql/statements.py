@@ -11,7 +11,7 @@ import msgspec
 from pymysql.constants import ER
 from sqlglot import exp
 
-from splitbrain.cluster.frontends.columns import is_plain_key, stored
+from splitbrain.cluster.frontends.sql.columns import is_plain_key, stored
 from splitbrain.cluster.frontends.sql.conditions import Selection, visible
 from splitbrain.cluster.frontends.sql.errors import SqlError, unsupported
 from splitbrain.cluster.frontends.sql.expressions import compiled
