@@ -63,7 +63,7 @@ from splitbrain.cluster.pd.schedulers import (
 )
 from splitbrain.cluster.pd.state import ChangeRequest, PdState
 from splitbrain.env import Transport
-from splitbrain.env.invariants import Mark
+from splitbrain.env.places import Mark
 
 # -- changes since a client's last request -----------------------------------------------------
 
