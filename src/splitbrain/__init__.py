@@ -98,7 +98,7 @@ __all__ = [
 
 _HOMES = {
     "ANY": "splitbrain.checkers.linearizable.sequential_object",
-    "Agreement": "splitbrain.env.invariants",
+    "Agreement": "splitbrain.env.places",
     "Anomaly": "splitbrain.checkers.verdict",
     "Budget": "splitbrain.checkers.budget",
     "CannotError": "splitbrain.errors",
@@ -156,7 +156,13 @@ def __dir__() -> list[str]:
 
 _FORMER_PACKAGES = frozenset(
     f"splitbrain.{name}"
-    for name in ("commands.drill", "commands.experiment", "commands.hunt", "substrates.wheels")
+    for name in (
+        "checkers.durability",
+        "commands.drill",
+        "commands.experiment",
+        "commands.hunt",
+        "substrates.wheels",
+    )
 )
 """Modules that were packages.  Python imports their old submodules only if they have a ``__path__``."""
 

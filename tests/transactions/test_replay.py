@@ -11,7 +11,7 @@ from splitbrain.checkers.compose import result_problems
 from splitbrain.checkers.transactions.evidence import dumps_of
 from splitbrain.checkers.transactions.order import late_starts, overlaps, overtaken
 from splitbrain.checkers.transactions.reads import judge_reads
-from splitbrain.checkers.transactions.timelines import timelines
+from splitbrain.checkers.transactions.timelines import Timelines
 from splitbrain.checkers.transactions.timestamps import TimestampChecker
 from splitbrain.checkers.transactions.transactions import gather
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Result
@@ -67,7 +67,7 @@ def compare(seed: int, sins: tuple[str, ...], **fixed: object) -> Result:
     """The checker's result, after comparing it with the oracle's."""
     history, database = play(recipe(seed, sins=sins, **fixed))
     gathered = gather(history)
-    lines = timelines(gathered, dumps_of(history))
+    lines = Timelines(gathered, dumps_of(history))
     if not sins:
         true_commits = {
             record.start_ts: record.commit_ts

@@ -44,9 +44,6 @@ class Budget:
         whole: ``megabytes`` limits all memory of the process, not its growth.
         clock: seconds, from any origin.
         memory: bytes that the process uses.
-
-    Attributes:
-        seconds: as given.
     """
 
     __slots__ = ("_bytes", "_clock", "_deadline", "_look_at", "_memory", "seconds")

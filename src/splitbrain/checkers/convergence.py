@@ -41,7 +41,7 @@ from splitbrain.checkers.result_text import (
     unknown,
 )
 from splitbrain.checkers.time_text import when
-from splitbrain.checkers.verdict import Anomaly, Result
+from splitbrain.checkers.verdict import Anomaly, CheckSettings, Result
 from splitbrain.history.history import History, freeze
 from splitbrain.history.op import Op
 
@@ -116,7 +116,9 @@ class ConvergenceChecker:
         self.settle_s = settle_s
 
     def check(self, history: History, options: Mapping[str, Any], budget: Budget) -> Result:
-        settle_s = float(options.get("converge-seconds", self.settle_s))
+        settle_s = float(
+            CheckSettings.of(options, converge_seconds=self.settle_s).converge_seconds
+        )
         last_heal_ns = healed_ns(history)
         keys = [_Key(key, part, last_heal_ns) for key, part in history.by_key().items()]
         anomalies: list[Anomaly] = []

@@ -24,7 +24,7 @@ from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.convergence import FinalReads, healed_ns
 from splitbrain.checkers.result_text import anomaly, result, unknown, unknown_function
 from splitbrain.checkers.time_text import when
-from splitbrain.checkers.verdict import Anomaly, Result
+from splitbrain.checkers.verdict import Anomaly, CheckSettings, Result
 from splitbrain.errors import BadOperation
 from splitbrain.history.history import History
 from splitbrain.history.op import Op
@@ -93,7 +93,9 @@ class CounterChecker:
         self.settle_s, self.final = settle_s, final
 
     def check(self, history: History, options: Mapping[str, Any], budget: Budget) -> Result:
-        settle_s = float(options.get("converge-seconds", self.settle_s))
+        settle_s = float(
+            CheckSettings.of(options, converge_seconds=self.settle_s).converge_seconds
+        )
         adds: list[tuple[Op, Op | None]] = []
         reads: list[Read] = []
         for invoke, end in history.invocations():

@@ -478,7 +478,6 @@ class Pause(msgspec.Struct, frozen=True):
     """A proven pause, and the operations that disprove it.
 
     Attributes:
-        id: of the fault.
         nodes: those that the proof shows as stopped.
         begin: index of the event with the proof.
         end: index of the next event of the nemesis.

@@ -110,7 +110,6 @@ class _Queue:
         enqueued: for each acknowledged element the completion of its enqueue.
         attempts: for each element whose enqueue did not fail the invocation.
         takes: all elements dequeued, in order.
-        first_takes: the first take of each element.
         missing: elements of ``enqueued`` that no client got.
     """
 

@@ -32,7 +32,7 @@ from splitbrain.checkers.convergence import FinalReads, healed_ns
 from splitbrain.checkers.result_text import LISTED_MAX, anomaly, result, show, unknown
 from splitbrain.checkers.set_full import NEVER, Read, SetFullChecker, SetObservations
 from splitbrain.checkers.time_text import when
-from splitbrain.checkers.verdict import Anomaly, Result
+from splitbrain.checkers.verdict import Anomaly, CheckSettings, Result
 from splitbrain.history.history import History, freeze
 from splitbrain.history.op import Op
 
@@ -53,7 +53,9 @@ class ReplicatedSetChecker:
         self.settle_s, self.final = settle_s, final
 
     def check(self, history: History, options: Mapping[str, Any], budget: Budget) -> Result:
-        settle_s = float(options.get("converge-seconds", self.settle_s))
+        settle_s = float(
+            CheckSettings.of(options, converge_seconds=self.settle_s).converge_seconds
+        )
         observations = SetObservations(history, budget)
         if not observations.complete:
             return unknown("budget", "undecided within the budget", kernel="everywhere")

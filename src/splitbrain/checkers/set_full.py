@@ -52,7 +52,7 @@ from splitbrain.checkers.result_text import (
     unknown_function,
 )
 from splitbrain.checkers.time_text import when
-from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Anomaly, Result
+from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Anomaly, CheckSettings, Result
 from splitbrain.errors import BadOperation
 from splitbrain.history.history import History, freeze
 from splitbrain.history.op import Op
@@ -93,7 +93,6 @@ class Extra(msgspec.Struct, frozen=True, gc=False):
     """An element that a read should not have returned, or not so often.
 
     Attributes:
-        element: as in the read.
         count: how often the read returned it.
         attempts: to add it, if any.
     """
@@ -265,9 +264,6 @@ class SetObservations:
         return True
 
 
-look_up = Seen = SetObservations
-
-
 def ints(values: Sequence[int]) -> Ints:
     return np.array(values, dtype=np.int64)
 
@@ -299,7 +295,9 @@ class SetFullChecker:
         self.linearizable = linearizable
 
     def check(self, history: History, options: Mapping[str, Any], budget: Budget) -> Result:
-        linearizable = bool(options.get("linearizable", self.linearizable))
+        linearizable = bool(
+            CheckSettings.of(options, linearizable=self.linearizable).linearizable
+        )
         sets: list[_Outcomes] = []
         undecided: list[str] = []
         for key, part in history.by_key().items():

@@ -45,7 +45,7 @@ from splitbrain.checkers.result_text import (
     unknown,
 )
 from splitbrain.checkers.time_text import exact, when
-from splitbrain.checkers.verdict import Anomaly, Result
+from splitbrain.checkers.verdict import Anomaly, CheckSettings, Result
 from splitbrain.errors import RequestError
 from splitbrain.history.history import History, freeze
 from splitbrain.history.op import Op
@@ -102,9 +102,9 @@ class StalenessChecker:
         self.bound_s = bound_s
 
     def check(self, history: History, options: Mapping[str, Any], budget: Budget) -> Result:
-        bound = options.get("staleness-bound", self.bound_s)
+        bound = CheckSettings.of(options, staleness_bound=self.bound_s).staleness_bound
         bound_ns = math.inf if bound is None else int(float(bound) * 1e9)
-        all_reads = _Reads()
+        all_reads = ReadAges()
         for key, part in history.by_key().items():
             if budget.exceeded():
                 undecided = f"from key {show(key)} on"
@@ -146,7 +146,7 @@ class StalenessChecker:
         )
 
 
-class _Reads:
+class ReadAges:
     """The reads of several keys."""
 
     def __init__(self) -> None:
@@ -192,13 +192,6 @@ class _Reads:
                 self.stale.append(stale_read)
                 node_stats["stale"] += 1
                 node_stats["worst_s"] = max(node_stats["worst_s"], seconds(stale_read.age_ns))
-
-
-def stale_reads(key: Any, part: History, history: History) -> Sequence[StaleRead]:
-    """The stale reads of one key's part of a history, by invocation."""
-    reads = _Reads()
-    reads.add_key(key, part)
-    return reads.stale
 
 
 def _writes(

@@ -28,7 +28,7 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from splitbrain.checkers.budget import Budget
-from splitbrain.checkers.verdict import INVALID, VALID, Anomaly, Result
+from splitbrain.checkers.verdict import INVALID, VALID, Anomaly, CheckSettings, Result
 from splitbrain.history.history import History
 from splitbrain.history.op import NEMESIS, Op
 
@@ -73,7 +73,7 @@ class UnhandledChecker:
             summary += rows[0]["class"]
         if mistakes:
             summary += f"; {mistakes} caused by bugs in the test itself"
-        is_failure = rows and options.get("unhandled") == "fail"
+        is_failure = rows and CheckSettings.of(options).unhandled == "fail"
         return Result(
             verdict=INVALID if is_failure else VALID,
             summary=summary,

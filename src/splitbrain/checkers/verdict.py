@@ -11,9 +11,10 @@ gave up never hides an anomaly that another one found.
 
 from __future__ import annotations
 
+import math
 import sys
 from collections.abc import Iterable, Mapping
-from typing import Any, Literal, Protocol
+from typing import Any, Literal, Protocol, Self
 
 import msgspec
 
@@ -131,8 +132,36 @@ class Result(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 def _shorten_times(record: Anomaly | Result, name: str) -> None:
     text = getattr(record, name)
-    if isinstance(text, str):  # result_contract reports anything else
+    if isinstance(text, str):  # ``result_problems`` reports anything else
         msgspec.structs.force_setattr(record, name, shorten_times([text])[0])
+
+
+class CheckSettings(msgspec.Struct, frozen=True, kw_only=True):
+    """The ``options`` of ``Checker.check`` that bundled checkers read; most are flags of ``check``.
+
+    They override the arguments with which a checker was created.  Each checker describes its own.
+
+    >>> CheckSettings.of({"converge-seconds": 3, "other": 1}, converge_seconds=1).converge_seconds
+    3
+    """
+
+    file: bool = False
+    engine: str = "auto"
+    order: str | None = None
+    witness: bool = False
+    key_seconds: float = math.inf
+    linearizable: bool = False
+    converge_seconds: float = 0.0
+    staleness_bound: float | None = None
+    unhandled: str = ""
+
+    @classmethod
+    def of(cls, options: Mapping[str, Any], **arguments: Any) -> Self:
+        """The settings in ``options``, with the checker's own ``arguments`` for the missing ones."""
+        for name, value in options.items():
+            if (field := name.replace("-", "_")) in cls.__struct_fields__:
+                arguments[field] = value
+        return cls(**arguments)
 
 
 class Checker(Protocol):

@@ -87,12 +87,14 @@ class Context(Protocol):
         """The same context at another time."""
 
 
+Offer = Emit | Literal[Pending.PENDING] | None
+"""The result of ``Generator.op``."""
+
+
 class Generator(Protocol):
     """An immutable source of operations."""
 
-    def op(
-        self, test: Mapping[str, Any], ctx: Context
-    ) -> Emit | Literal[Pending.PENDING] | None:
+    def op(self, test: Mapping[str, Any], ctx: Context) -> Offer:
         """The next operation."""
 
     def update(self, test: Mapping[str, Any], ctx: Context, event: Op) -> Generator:

@@ -79,7 +79,6 @@ class ControlServer:
 
     Args:
         path: where to listen; its directory is created with mode 0700 if it is missing.
-        handle: handles one request.
         crash: called with any exception of ``handle`` but ValueError.
     """
 

@@ -8,11 +8,11 @@ from typing import Any, Final
 import msgspec
 
 from splitbrain.checkers.durability import Ledger
-from splitbrain.contracts.generator import PENDING, Context, Emit, Generator
+from splitbrain.contracts.generator import PENDING, Context, Emit, Generator, Offer
 from splitbrain.contracts.spec import ScheduledFault, ScriptedOperation
 from splitbrain.harness.context import CLIENTS, NEMESIS_ONLY, thread_bit
 from splitbrain.harness.generator.choice import any_of
-from splitbrain.harness.generator.lift import DONE, Offer, Wrapper, lift
+from splitbrain.harness.generator.lift import DONE, Wrapper, lift
 from splitbrain.harness.generator.pace import Stagger
 from splitbrain.harness.generator.threads import on_threads
 from splitbrain.history.op import NEMESIS, Op
@@ -276,7 +276,6 @@ class Script(msgspec.Struct, frozen=True):
         return Emit(op, Script(self.queues, positions, self.shift_ns))
 
     def update(self, test: Mapping[str, Any], ctx: Context, event: Op) -> Generator:
-        """Ignore the event."""
         return self
 
 

@@ -9,6 +9,7 @@ from functools import partial
 from typing import Any, Final, TypeVar
 
 from splitbrain.contracts.nemesis import FaultPackage, Nemesis
+from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.contracts.system import RunningSystem, fault_model_of, longest_op_timeout_s
 from splitbrain.contracts.test import Recorder, Test, World
 from splitbrain.contracts.testbed import RunInfo, Testbed
@@ -20,8 +21,6 @@ from splitbrain.history.op import NEMESIS, Op
 
 T = TypeVar("T")
 
-_READY_TIMEOUT_S = 60.0
-_RECOVERY_TIMEOUT_S = 30.0
 _NEMESIS_TIMEOUT_S = 120.0
 _STEP_TIMEOUT_S = 15.0
 
@@ -113,7 +112,7 @@ class Setup:
         op_timeout_s = longest_op_timeout_s(test.system, spec)
         self.op_limit_ns = round((3.0 * op_timeout_s + 5.0 + test.workload.wait_s) * 1e9)
         self.nemesis_limit_ns = round(_NEMESIS_TIMEOUT_S * 1e9)
-        self.recovery_s = float(spec.options.get("recovery-seconds", _RECOVERY_TIMEOUT_S))
+        self.recovery_s = RunOptions.of(spec).recovery_seconds
         self._election_s = election_s
         self._testbed_open = self._system_started = False
         self._nemesis_ready = False
@@ -134,7 +133,7 @@ class Setup:
             spec, self.testbed, random, LoopPacer(self.testbed)
         )
         self._system_started = True
-        ready_s = float(spec.options.get("ready-seconds", _READY_TIMEOUT_S))
+        ready_s = RunOptions.of(spec).ready_seconds
         try:
             async with asyncio.timeout(ready_s):
                 await _until_stop(self.running.ready(), stop)

@@ -54,7 +54,6 @@ class Order(msgspec.Struct, frozen=True, eq=False):
     """The events in one possible order.
 
     Attributes:
-        history: the events.
         overlapping: None if operations overlap in ``history`` wherever they may have overlapped.
             Else it returns a history in which they do, even consecutive operations of one client
             within one tick.

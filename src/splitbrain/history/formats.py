@@ -63,7 +63,6 @@ class Recorded(msgspec.Struct, frozen=True, kw_only=True):
     """A history, and what its format says about it.
 
     Attributes:
-        history: the events.
         format: one of FORMATS.
         model: the model, if the format determines it.
         options: for that model: ``initial``, ``level``, and ``nil_reads`` (EDN: ``wildcard``,

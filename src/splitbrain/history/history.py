@@ -61,7 +61,6 @@ class Columns(msgspec.Struct, frozen=True, kw_only=True, eq=False):
     """A history as int64 columns with a row for each op, for fast checkers.
 
     Attributes:
-        index: ``op.index``.
         process: as in the op; the nemesis is -1.
         type: see TYPE_CODES.
         f: position in ``functions``.

@@ -349,7 +349,6 @@ class GrowingFile(Generic[T]):
     Its last line may be incomplete; it is read once it has its newline.
 
     Args:
-        path: of the file.
         record_type: such as ``Op``.
 
     Raises:

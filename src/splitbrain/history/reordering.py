@@ -137,7 +137,6 @@ class _Clients:
     """The events grouped by client, those of each client in order.
 
     Args:
-        ops: the events.
         positions: their positions, with those of each client in order.
 
     Attributes:

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import Any, Literal
+from typing import Any
 
 import msgspec
 
-from splitbrain.contracts.generator import Context, Emit, Generator, Pending
+from splitbrain.contracts.generator import Context, Emit, Generator, Offer
 from splitbrain.history.op import Op
 
 
@@ -27,9 +27,7 @@ class AdaptiveGenerator(msgspec.Struct, frozen=True, kw_only=True):
     memory: Any
     postpones: bool = False
 
-    def op(
-        self, test: Mapping[str, Any], ctx: Context
-    ) -> Emit | Literal[Pending.PENDING] | None:
+    def op(self, test: Mapping[str, Any], ctx: Context) -> Offer:
         offer = self.generator.op(test, ctx)
         if not isinstance(offer, Emit):
             return offer

@@ -12,14 +12,14 @@ longer than ``converge-seconds`` after the last change: elements that are missin
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import Any, Final, Literal, Protocol
+from typing import Any, Final, Protocol
 
 import msgspec
 
 from splitbrain.checkers.counter import CounterChecker, Sums
 from splitbrain.checkers.messages import MessagesChecker
 from splitbrain.checkers.replicated_set import ReplicatedSetChecker
-from splitbrain.contracts.generator import PENDING, Context, Emit, Generator, Pending
+from splitbrain.contracts.generator import PENDING, Context, Emit, Generator, Offer
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.workload import Workload
 from splitbrain.env.random import Stream
@@ -80,9 +80,7 @@ class RandomOperations(msgspec.Struct, frozen=True, kw_only=True):
     draw: DrawOp
     unique: int = 1
 
-    def op(
-        self, test: Mapping[str, Any], ctx: Context
-    ) -> Emit | Literal[Pending.PENDING] | None:
+    def op(self, test: Mapping[str, Any], ctx: Context) -> Offer:
         process = ctx.some_free_process()
         if process is None:
             return PENDING
@@ -162,9 +160,7 @@ class ReadUntilAgreed(msgspec.Struct, frozen=True, kw_only=True):
     values_read: frozenset[Any] = frozenset()
     latest_values: Mapping[int, Any] = {}
 
-    def op(
-        self, test: Mapping[str, Any], ctx: Context
-    ) -> Emit | Literal[Pending.PENDING] | None:
+    def op(self, test: Mapping[str, Any], ctx: Context) -> Offer:
         if self.next_read_ns is None:
             now = ctx.time_ns
             started = msgspec.structs.replace(

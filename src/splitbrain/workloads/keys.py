@@ -11,11 +11,11 @@ The final reads cover every key that was used, either once or on every node.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import Any, Literal
+from typing import Any
 
 import msgspec
 
-from splitbrain.contracts.generator import PENDING, Context, Emit, Generator, Pending
+from splitbrain.contracts.generator import PENDING, Context, Emit, Generator, Offer
 from splitbrain.contracts.option import MOST, Options, option
 from splitbrain.env.random import Stream
 from splitbrain.errors import RequestError
@@ -111,9 +111,7 @@ class SlidingKeys(msgspec.Struct, frozen=True, kw_only=True):
     next_key: int = 0
     unique: int = 1
 
-    def op(
-        self, test: Mapping[str, Any], ctx: Context
-    ) -> Emit | Literal[Pending.PENDING] | None:
+    def op(self, test: Mapping[str, Any], ctx: Context) -> Offer:
         """An operation for a random free process, now."""
         process = ctx.some_free_process()
         if process is None:
@@ -196,7 +194,6 @@ class FinalReads(msgspec.Struct, frozen=True, kw_only=True):
 
     Attributes:
         keys: one more than the highest key so far.
-        next_key: the next key to read.
         failed_keys: keys whose read failed.
         retries: how many retries are left, so that the test also ends if the system is dead.
     """
@@ -206,9 +203,7 @@ class FinalReads(msgspec.Struct, frozen=True, kw_only=True):
     failed_keys: tuple[int, ...] = ()
     retries: int = 100
 
-    def op(
-        self, test: Mapping[str, Any], ctx: Context
-    ) -> Emit | Literal[Pending.PENDING] | None:
+    def op(self, test: Mapping[str, Any], ctx: Context) -> Offer:
         if self.next_key >= self.keys and not self.failed_keys:
             return None
         process = ctx.some_free_process()
@@ -260,9 +255,7 @@ class FinalReadsByAll(msgspec.Struct, frozen=True, kw_only=True):
     retries: int = 200
     last_ns: int = 0
 
-    def op(
-        self, test: Mapping[str, Any], ctx: Context
-    ) -> Emit | Literal[Pending.PENDING] | None:
+    def op(self, test: Mapping[str, Any], ctx: Context) -> Offer:
         """A read of the next key by some free worker that has keys left."""
         has_reads = any(self._next_key(thread) is not None for thread in ctx.threads)
         if not has_reads:

@@ -11,11 +11,11 @@ and if its client has crashed, only a read that resolves locks completes it.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
-from typing import Any, Final, Literal
+from typing import Any, Final
 
 import msgspec
 
-from splitbrain.contracts.generator import PENDING, Context, Emit, Generator, Pending
+from splitbrain.contracts.generator import PENDING, Context, Emit, Generator, Offer
 from splitbrain.contracts.option import MOST, option
 from splitbrain.env.random import Stream
 from splitbrain.history.op import Op
@@ -57,9 +57,7 @@ class SlidingTxns(msgspec.Struct, frozen=True, kw_only=True):
     first: int = 0
     unique: int = 1
 
-    def op(
-        self, test: Mapping[str, Any], ctx: Context
-    ) -> Emit | Literal[Pending.PENDING] | None:
+    def op(self, test: Mapping[str, Any], ctx: Context) -> Offer:
         """A transaction for a random free process, now."""
         process = ctx.some_free_process()
         if process is None:
@@ -121,9 +119,7 @@ class FinalTxns(msgspec.Struct, frozen=True, kw_only=True):
     dumped_nodes: Mapping[int, int] = {}
     retries: int = 100
 
-    def op(
-        self, test: Mapping[str, Any], ctx: Context
-    ) -> Emit | Literal[Pending.PENDING] | None:
+    def op(self, test: Mapping[str, Any], ctx: Context) -> Offer:
         """The next read; once all have ended, the next dump."""
         if not self.has_begun:
             return self._start(test, ctx).op(test, ctx)

@@ -55,7 +55,6 @@ class FileModel:
 
     Attributes:
         noun: the object, for messages.
-        functions: the functions of its operations.
         has_structured_values: values may look like ``[key value]``, or mix numbers and text, without
             being a mistake; the heuristics for those are skipped.
         handles_keys: ``_check`` gets all keys at once instead of one at a time.

@@ -66,7 +66,6 @@ class Transaction(msgspec.Struct, frozen=True, gc=False):
     Attributes:
         invoke: index of its invocation.
         end: index of its completion; -1 if the outcome is unknown.
-        process: its client.
         micros: its micro-operations; the reads of one with unknown outcome hold no values.
     """
 

@@ -360,6 +360,3 @@ def steps_of(edges: Edges, path: Iterable[int]) -> list[tuple[Step, list[int]]]:
 
 def _cycle_of(edges: Edges, path: list[int]) -> Cycle:
     return Cycle(tuple(step for step, _ in steps_of(edges, path)))
-
-
-Found = CycleGroup

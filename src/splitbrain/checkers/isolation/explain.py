@@ -41,8 +41,6 @@ from splitbrain.checkers.verdict import Anomaly
 from splitbrain.history.history import History
 from splitbrain.history.op import Op
 
-Gathered = Appends
-
 _TIME_SUFFIXES: Final = {PROCESS: "-process", REALTIME: "-realtime"}
 _EDGE_NAMES: Final = {WW: "ww", WR: "wr", RW: "rw", PROCESS: "process", REALTIME: "realtime"}
 _MICROS_MAX: Final = 8
@@ -110,7 +108,6 @@ class Explainer:
     """Explains the anomalies of one history.
 
     Args:
-        data: its transactions.
         keys: the names of the keys, by the numbers that the steps of cycles have.
         history: the events of the transactions.
         registers: the keys are registers; otherwise they are lists.

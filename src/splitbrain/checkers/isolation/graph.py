@@ -45,7 +45,6 @@ class Edges(msgspec.Struct, frozen=True, kw_only=True, eq=False):
         target: its target,
         kind: its kind, one of the five,
         key: and the index of its key in ``keys``; -1 for none.
-        keys: the names of the keys.
         unread: for each key with several unread appends, the transactions that made them.
         times: roughly when each vertex happened; only the speed of searches depends on it.
     """
@@ -81,7 +80,6 @@ class Versions(msgspec.Struct, frozen=True, kw_only=True, eq=False):
     """The versions of each key, and which one each read observed.
 
     Attributes:
-        keys: the names of the keys.
         writer: the transaction of each version; the versions of a key are consecutive.
         begin: the first version of each key, and at the end the number of versions.
         unread: the transactions whose appends nobody read, by key: the last versions, in any order.
@@ -313,6 +311,3 @@ def add_times(builder: GraphBuilder, transactions: Sequence[Transaction]) -> Non
     last = np.searchsorted(end[acknowledged], builder.invoke) - 1
     invoked_later = np.flatnonzero(last >= 0)
     builder.add(REALTIME, stops[last[invoked_later]], invoked_later)
-
-
-Collected = GraphBuilder

@@ -418,6 +418,3 @@ def _severity(kind: str) -> tuple[int, str]:
 
 def _counts_text(counts: Mapping[str, int]) -> str:
     return ", ".join(f"{counts[kind]:,} {kind}" for kind in sorted(counts, key=_severity))
-
-
-together = merge_evidence

@@ -112,10 +112,8 @@ class _Search:
     """One search for a version order.
 
     Args:
-        registers: the transactions.
         snapshot: search for snapshot isolation, not serializability.
         time: as of ``contradiction``.
-        budget: of the search.
         starts: transactions that need not follow the earlier ones of their client; None to use no
             sessions.
         near: compare only chains that were written at about the same time.
@@ -375,9 +373,7 @@ class _PathFinder:
     """Finds cheapest paths over some edges of a graph.
 
     Args:
-        graph: the graph.
         edges: the indexes of the edges.
-        prices: the price of each edge.
         rounds: the round in which each edge was derived.
     """
 

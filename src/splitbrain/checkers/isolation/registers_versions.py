@@ -198,9 +198,6 @@ def _add_realtime_order(
     return later
 
 
-known = known_graph
-
-
 # --- orders that follow from monotonic access -------------------------------------------------
 
 

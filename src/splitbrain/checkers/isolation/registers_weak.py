@@ -246,6 +246,3 @@ def _latest_writes(
             registers.read_key[read],
             registers.read_by[read],
         )
-
-
-led = causal_by_reads

@@ -93,7 +93,6 @@ class _Rule(msgspec.Struct, frozen=True):
     """Which transactions are visible, besides those whose writes were read.
 
     Attributes:
-        transitive: visibility is transitive.
         earlier_writers: earlier writers of the same keys are visible.
         sessions: earlier transactions of the same client are visible.
     """

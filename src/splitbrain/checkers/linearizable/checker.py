@@ -60,7 +60,7 @@ from splitbrain.checkers.linearizable.version_order import (
 from splitbrain.checkers.linearizable.wgl import check_wgl
 from splitbrain.checkers.linearizable.zones import check_zones, zones_apply
 from splitbrain.checkers.result_text import show, total_stats
-from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Anomaly
+from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Anomaly, CheckSettings
 from splitbrain.errors import BadOperation, RequestError, UnknownName
 from splitbrain.history.contradictions import with_refused_cas
 from splitbrain.history.history import History
@@ -134,13 +134,19 @@ class LinearizableChecker:
     def _check(
         self, history: History, options: Mapping[str, Any], budget: Budget, model: Model
     ) -> LinearizableResult:
-        engine = _validate_engine(str(options.get("engine", self.engine)))
-        order, is_file = options.get("order", self.order), bool(options.get("file"))
-        history, model = _prepared(history, model, order, is_file=is_file)
-        keys = _Keys(model, engine, float(options.get("key_seconds", self.key_seconds)))
-        keys.keep_orders = bool(options.get("witness", self.witness))
-        keys.order_field = order or getattr(model, "ordered_by", None)
-        keys.is_observed = not is_file
+        settings = CheckSettings.of(
+            options,
+            engine=self.engine,
+            order=self.order,
+            key_seconds=self.key_seconds,
+            witness=self.witness,
+        )
+        engine = _validate_engine(str(settings.engine))
+        history, model = _prepared(history, model, settings.order, is_file=settings.file)
+        keys = _Keys(model, engine, float(settings.key_seconds))
+        keys.keep_orders = settings.witness
+        keys.order_field = settings.order or getattr(model, "ordered_by", None)
+        keys.is_observed = not settings.file
         try:
             keys.parts = model.split(history)
             keys.decide(budget.part(budget.remaining_s() * (1 - EXPLAIN_SHARE)))
@@ -166,7 +172,9 @@ class LinearizableChecker:
             summary = (
                 f"{keys.order_field} contradicts the operations: {anomalies[0].explanation}"
             )
-        elif (withheld := _why_unknown(keys, order if is_file else None)) is not None:
+        elif (
+            withheld := _why_unknown(keys, settings.order if settings.file else None)
+        ) is not None:
             verdict, (reason, summary) = UNKNOWN, withheld
         else:
             verdict = VALID

@@ -70,7 +70,6 @@ class OpenCalls:
 
     Attributes:
         blind_writes: writes and appends.
-        appends: appends.
         overwrites: writes and cas.
         observers: each "not v".
         no_ops: value -> the calls that change nothing while the register has it: its reads and writes,

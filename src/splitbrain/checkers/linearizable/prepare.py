@@ -38,7 +38,6 @@ class Call(msgspec.Struct, frozen=True, kw_only=True, gc=False):
         begin: index of the invocation.
         end: index of the completion, or OPEN.
         action: what it did, or would do.
-        invoke: the invocation.
         completion: the completion, if there is one.
     """
 
@@ -68,7 +67,6 @@ class Outcome(msgspec.Struct, frozen=True, kw_only=True):
     """The result of an engine for the calls of one key.
 
     Attributes:
-        verdict: as in a Result.
         engine: its name.
         order: if valid, the numbers of the calls in a linearization, if the engine has one.
         needed: if valid, numbers of the crashed calls that must have taken effect.

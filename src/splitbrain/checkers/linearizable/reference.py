@@ -12,7 +12,6 @@ Wing & Gong, *Testing and verifying concurrent objects* (1993); memoization by L
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
 
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.linearizable.model import Model
@@ -25,27 +24,8 @@ from splitbrain.checkers.linearizable.prepare import (
 )
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID
 
-if TYPE_CHECKING:
-    import networkx as nx
-
 BYTES_PER_STATE = 400
 """An upper estimate of the memory for one pair."""
-
-
-def real_time_order(calls: Calls) -> nx.DiGraph[int]:
-    """The real-time order: an edge from each call to those that began after its end, by number."""
-    import networkx as nx  # which takes long to load
-
-    graph: nx.DiGraph[int] = nx.DiGraph()
-    graph.add_nodes_from(call.number for call in calls)
-    pairs = (
-        (earlier.number, later.number)
-        for earlier in calls
-        for later in calls
-        if earlier.end < later.begin
-    )
-    graph.add_edges_from(pairs)
-    return graph
 
 
 def check_reference(

@@ -53,7 +53,6 @@ class SequentialObject:
     """A model of an object; actions are ``(f, value, result)``, all of them hashable.
 
     Attributes:
-        name: of the model.
         functions: the operations that it has; empty: ``apply`` decides.
         observing: those of them that change nothing.
         initial: the state before any operation; hashable.

@@ -45,10 +45,6 @@ class Clash(msgspec.Struct, frozen=True):
     key: str
 
 
-Lawful = Clash
-"""An anomaly that the level allows: ``lost-update`` or ``write-skew``."""
-
-
 def plain_reads(txn: Transaction, lines: Timelines) -> Iterator[tuple[str, int]]:
     """The keys that a transaction read without a lock, with the timestamps of the reads."""
     for step_number, step in txn.outside_reads():
@@ -171,7 +167,7 @@ def late_starts(gathered: Gathered, lines: Timelines) -> Iterator[Clash]:
             yield Clash("stale-snapshot", latest_number, txn.number, "")
 
 
-def lawful(gathered: Gathered, lines: Timelines) -> Iterator[Lawful]:
+def lawful(gathered: Gathered, lines: Timelines) -> Iterator[Clash]:
     """Anomalies that the levels allow and stricter ones would not: lost updates and write skew."""
     for txn in gathered.transactions:
         commit_ts = lines.commits.get(txn.number)
@@ -182,12 +178,12 @@ def lawful(gathered: Gathered, lines: Timelines) -> Iterator[Lawful]:
             other = gathered.transactions[version.writer]
             if key in txn.writes:
                 if level != "snapshot":
-                    yield Lawful("lost-update", version.writer, txn.number, key)
+                    yield Clash("lost-update", version.writer, txn.number, key)
             elif any(
                 read in txn.writes and read not in other.writes
                 for read, _ in plain_reads(other, lines)
             ):
-                yield Lawful("write-skew", version.writer, txn.number, key)
+                yield Clash("write-skew", version.writer, txn.number, key)
 
 
 def sentence(clash: Clash, gathered: Gathered, lines: Timelines) -> str:

@@ -265,9 +265,6 @@ class Timelines:
         return writers
 
 
-timelines = Timelines
-
-
 def _async_commit_ts(locks: Mapping[str, LockRecord]) -> int:
     """The commit timestamp of an async commit if every key was locked, or 0.
 

@@ -8,9 +8,9 @@ from typing import Any, Final
 
 import msgspec
 
-from splitbrain.contracts.generator import PENDING, Context, Emit, Generator
+from splitbrain.contracts.generator import PENDING, Context, Emit, Generator, Offer
 from splitbrain.harness.context import bits
-from splitbrain.harness.generator.lift import Offer, lift
+from splitbrain.harness.generator.lift import lift
 from splitbrain.history.op import Op
 
 _NONE: Final = -1

@@ -21,13 +21,10 @@ from typing import Any, Final, Literal
 
 import msgspec
 
-from splitbrain.contracts.generator import PENDING, Context, Emit, Generator, Pending
+from splitbrain.contracts.generator import PENDING, Context, Emit, Generator, Offer
 from splitbrain.errors import HarnessError, whose
 from splitbrain.harness.validate import check_offer, check_update
 from splitbrain.history.op import Op
-
-Offer = Emit | Literal[Pending.PENDING] | None
-"""The result of ``Generator.op``."""
 
 PSEUDO = frozenset({"sleep", "log"})
 """Operations that the harness carries out itself and does not record."""

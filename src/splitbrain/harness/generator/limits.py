@@ -7,9 +7,9 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.contracts.generator import PENDING, Context, Emit, Generator
+from splitbrain.contracts.generator import PENDING, Context, Emit, Generator, Offer
 from splitbrain.errors import HarnessError
-from splitbrain.harness.generator.lift import Offer, Wrapper, lift
+from splitbrain.harness.generator.lift import Wrapper, lift
 from splitbrain.history.op import Op
 
 _SECOND = 1_000_000_000

@@ -11,10 +11,10 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.contracts.generator import PENDING, Context, Emit, Generator
+from splitbrain.contracts.generator import PENDING, Context, Emit, Generator, Offer
 from splitbrain.errors import HarnessError
 from splitbrain.harness.generator.choice import lift_arms, replace_at
-from splitbrain.harness.generator.lift import Offer, One, Wrapper, concat, lift
+from splitbrain.harness.generator.lift import One, Wrapper, concat, lift
 from splitbrain.history.op import Op
 
 _SECOND = 1_000_000_000

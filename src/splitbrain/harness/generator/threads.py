@@ -8,11 +8,11 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.contracts.generator import PENDING, Context, Emit, Generator
+from splitbrain.contracts.generator import PENDING, Context, Emit, Generator, Offer
 from splitbrain.errors import HarnessError
 from splitbrain.harness.context import CLIENTS, NEMESIS_ONLY, bits, thread_bit
 from splitbrain.harness.generator.choice import AnyOf, layout, replace_at
-from splitbrain.harness.generator.lift import Offer, lift
+from splitbrain.harness.generator.lift import lift
 from splitbrain.history.op import Op
 
 Predicate = Callable[[int], bool]

@@ -8,9 +8,9 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.contracts.generator import PENDING, Context, Emit, Generator
+from splitbrain.contracts.generator import PENDING, Context, Emit, Generator, Offer
 from splitbrain.errors import HarnessError
-from splitbrain.harness.generator.lift import PSEUDO, Offer, Wrapper, lift
+from splitbrain.harness.generator.lift import PSEUDO, Wrapper, lift
 from splitbrain.history.op import Op
 
 _DROP_LIMIT = 100_000

@@ -14,13 +14,13 @@ With ``require-recovery`` it is called with True, waits for recovery, and report
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
-from typing import Any, Literal, Protocol
+from typing import Any, Protocol
 
 import msgspec
 
 from splitbrain.checkers.compose import Except
 from splitbrain.checkers.kinds import REPLICAS
-from splitbrain.contracts.generator import PENDING, Context, Emit, Generator, Pending
+from splitbrain.contracts.generator import PENDING, Context, Emit, Generator, Offer
 from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.workload import Client, Workload
@@ -98,9 +98,7 @@ class WithComparisons(msgspec.Struct, frozen=True, kw_only=True):
     due_ns: int
     is_comparing: bool = False
 
-    def op(
-        self, test: Mapping[str, Any], ctx: Context
-    ) -> Emit | Literal[Pending.PENDING] | None:
+    def op(self, test: Mapping[str, Any], ctx: Context) -> Offer:
         if not self.is_comparing and ctx.time_ns >= self.due_ns:
             process = ctx.some_free_process()
             if process is None:
@@ -143,9 +141,7 @@ class FinalComparison(msgspec.Struct, frozen=True, kw_only=True):
     tries: int = 3
     is_comparing: bool = False
 
-    def op(
-        self, test: Mapping[str, Any], ctx: Context
-    ) -> Emit | Literal[Pending.PENDING] | None:
+    def op(self, test: Mapping[str, Any], ctx: Context) -> Offer:
         """Wait until all workers are free, because operations in flight may still change replicas."""
         if self.first is not None:
             offer = self.first.op(test, ctx)
