@@ -52,9 +52,12 @@ _HUNT_DIRECTORY = Path("store", "hunt")
     type=click.Path(path_type=Path, file_okay=False),
     help="For places: tell which the hunts of this directory reached. Default: store/hunt.",
 )
+@click.option("--system", metavar="NAME", help="For options: omit those of other systems.")
 @JSON
 @LOAD
-def command(kind: str, directory: Path | None, as_json: bool, load: tuple[str, ...]) -> None:
+def command(
+    kind: str, directory: Path | None, system: str | None, as_json: bool, load: tuple[str, ...]
+) -> None:
     """List what there is of a KIND.
 
     The kinds: workloads, nemeses, checkers, models, systems, substrates, bugs, options, failpoints,
@@ -64,11 +67,16 @@ def command(kind: str, directory: Path | None, as_json: bool, load: tuple[str, .
 
     catalog = catalogs.load(load, catalogs.builtin())
     rows = listing(kind, catalog)
+    if system is not None and kind != "options":
+        raise RequestError("--system is for `list options`; leave it out")
     if kind == "places":
         _print_places(rows, directory, catalog, as_json=as_json)
         return
     if directory is not None:
         raise RequestError("--directory is for `list places`; leave it out")
+    if kind == "options":
+        _print_options(catalog, system, as_json=as_json)
+        return
     if as_json:
         fields = BUG_FIELDS if kind == "bugs" else FIELDS
         click.echo(json.dumps({kind: [dict(zip(fields, row, strict=True)) for row in rows]}))
@@ -80,6 +88,17 @@ def command(kind: str, directory: Path | None, as_json: bool, load: tuple[str, .
     width = max((len(row[0]) for row in rows), default=0)
     for row in rows:
         click.echo(f"{row[0]:{width}}  {row[1]}".rstrip())
+
+
+def _print_options(catalog: Catalog, system: str | None, *, as_json: bool) -> None:
+    from splitbrain.commands.option_listing import entries, lines
+
+    found = entries(catalog, system)
+    if as_json:
+        rows = [entry.to_json() for entry in sorted(found, key=lambda entry: entry.name)]
+        click.echo(json.dumps({"options": rows}, default=str))
+    else:
+        click.echo("\n".join(lines(found)))
 
 
 def _print_places(
@@ -128,6 +147,7 @@ def listing(kind: str, catalog: Catalog) -> Sequence[tuple[str, ...]]:
     from splitbrain import nemesis
     from splitbrain.campaigns.drill.matrix import shipped
     from splitbrain.cluster.failpoints import PD_POINTS, STORE_POINTS
+    from splitbrain.commands.option_listing import entries
     from splitbrain.contracts.system import with_defaults
 
     if kind not in KINDS:
@@ -156,7 +176,7 @@ def listing(kind: str, catalog: Catalog) -> Sequence[tuple[str, ...]]:
     if kind in ("drills", "experiments"):
         return [*shipped(kind).items()]
     if kind == "options":
-        return [(name, option.told()) for name, option in sorted(catalog.options.items())]
+        return sorted((entry.name, entry.option.told()) for entry in entries(catalog))
     if kind == "nemeses":
         summaries = {name: family.words for name, family in nemesis.described().items()}
         return [

@@ -177,7 +177,6 @@ class _LazyTable(Mapping[str, T]):
 
 def builtin() -> Catalog:
     """Everything that comes with splitbrain."""
-    options = builtin_options()
     return Catalog(
         workloads=Table("WORKLOADS", "workloads"),
         systems=Table("SYSTEMS"),
@@ -187,12 +186,8 @@ def builtin() -> Catalog:
         nemeses=_LazyTable(
             lambda: {name: family.kinds for name, family in nemesis.described().items()}
         ),
-        options=_Derived(options, lambda name: _with_text(options[name])),
+        options=builtin_options(),
     )
-
-
-def _with_text(declared: Option | str) -> Option:
-    return declared if isinstance(declared, Option) else Option(words=declared)
 
 
 def bundled(kind: Literal["workload", "checker", "model", "system"], name: str) -> Any:

@@ -1,0 +1,118 @@
+"""The options of a catalog as ``splitbrain list options`` and docs/options.md present them."""
+
+from __future__ import annotations
+
+import textwrap
+from collections import defaultdict
+from collections.abc import Iterable, Iterator
+from typing import Any
+
+import msgspec
+
+from splitbrain.contracts.discovery import Table
+from splitbrain.contracts.option import Option
+from splitbrain.contracts.settings import SETTINGS
+from splitbrain.errors import UnknownName
+from splitbrain.runner.catalog import Catalog, builtin_options
+
+_TYPE_NAMES = {bool: "boolean", int: "integer", float: "number", str: "text", tuple: "list"}
+
+
+class Entry(msgspec.Struct, frozen=True):
+    """One option in the listing.
+
+    Attributes:
+        systems: the systems that use the option; empty if it does not depend on the system.
+        varies: its declarations have different defaults, so ``option`` has none.
+    """
+
+    name: str
+    option: Option
+    systems: tuple[str, ...] = ()
+    varies: bool = False
+
+    @property
+    def default_text(self) -> str:
+        return "depends on the workload" if self.varies else self.option.default_text()
+
+    def to_json(self) -> dict[str, Any]:
+        option = self.option
+        least, most = option.between or (None, None)
+        return {
+            "name": self.name,
+            "description": option.told(),
+            "owner": option.owner,
+            "type": _TYPE_NAMES.get(option.type),
+            "values": [value for value in option.one_of or option.some_of if value] or None,
+            "minimum": least,
+            "maximum": None if most == float("inf") else most,
+            "default": option.default,
+            "systems": self.systems or None,
+        }
+
+
+def entries(catalog: Catalog, system: str | None = None) -> list[Entry]:
+    """All options, or all except those of other systems.  General options come first."""
+    declarations = defaultdict[str, list[Option]](list)
+    packages = defaultdict[str, set[str]](set)
+    for module, options in builtin_options().by_module().items():
+        for name, option in options.items():
+            declarations[name].append(option)
+            packages[name].add(_package_of(module))
+    systems_of = defaultdict[str, set[str]](set)
+    for module, systems in Table[Any]("SYSTEMS").by_module().items():
+        systems_of[_package_of(module)].update(systems)
+    flags = {setting.key for setting in SETTINGS.values()}
+
+    found = []
+    for name in dict.fromkeys([*declarations, *catalog.options]):
+        option = catalog.options[name]
+        if option not in declarations[name]:
+            own = msgspec.structs.replace(option, owner=option.owner or "plugins")
+            found.append(Entry(name, own))
+            continue
+        users = [systems_of[package] for package in packages[name]]
+        systems = set[str]().union(*users) if all(users) and name not in flags else set()
+        varies = any(other.default != option.default for other in declarations[name])
+        option = option.by_default(None) if varies else option
+        found.append(Entry(name, option, tuple(sorted(systems)), varies))
+    if system is None:
+        return found
+    if system not in catalog.systems:
+        raise UnknownName("system", system, catalog.systems, loaded=catalog.loaded)
+    # A plugin's system has the options of the bundled system from which it derives.
+    names = {system}.union(
+        *(
+            systems_of[_package_of(base.__module__.removeprefix("splitbrain."))]
+            for base in getattr(catalog.systems[system], "__mro__", ())
+        )
+    )
+    return [entry for entry in found if not entry.systems or names.intersection(entry.systems)]
+
+
+def _package_of(module: str) -> str:
+    return ".".join(module.split(".")[:2])
+
+
+def by_owner(found: Iterable[Entry]) -> dict[str, list[Entry]]:
+    """The entries of each owner, sorted by name.  Owners keep their order."""
+    groups = defaultdict[str, list[Entry]](list)
+    for entry in found:
+        groups[entry.option.owner].append(entry)
+    return {owner: sorted(group, key=lambda each: each.name) for owner, group in groups.items()}
+
+
+def lines(found: Iterable[Entry]) -> Iterator[str]:
+    """The text of ``splitbrain list options``."""
+    for number, (owner, group) in enumerate(by_owner(found).items()):
+        yield f"\n{owner}:" if number else f"{owner}:"
+        for entry in group:
+            default = f"; default: {entry.default_text}" if entry.default_text else ""
+            yield _wrap(f"{entry.name}  ({entry.option.values_text()}{default})", "  ")
+            yield _wrap(entry.option.words, " " * 6)
+
+
+def _wrap(text: str, indent: str) -> str:
+    return textwrap.fill(
+        text, 100, initial_indent=indent, subsequent_indent=" " * 6, break_on_hyphens=False
+    )
