@@ -232,11 +232,6 @@ class Option(msgspec.Struct, frozen=True, kw_only=True):
                 raise RequestError(f"option {name}={value}: {problem}")
 
 
-def values_of(declared: Mapping[str, Option], given: Mapping[str, Any]) -> dict[str, Any]:
-    """The given options, with the defaults of the declared options that are not given."""
-    return {name: option.default for name, option in declared.items()} | dict(given)
-
-
 def option(
     default: Any,
     help: str,  # noqa: A002 - as in argparse and click

@@ -480,9 +480,6 @@ class RunInfo(msgspec.Struct, frozen=True, kw_only=True):
         return self.journal.intent(act, target=target, label=self.label, **fields)
 
 
-Site = RunInfo
-
-
 class Substrate(Protocol):
     """Where the nodes of a test live: ``sim``, ``local``, ``docker``, ``ssh``."""
 

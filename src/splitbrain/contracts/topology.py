@@ -13,30 +13,12 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from splitbrain.contracts.option import Option
 from splitbrain.contracts.shared_options import TestbedOptions
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.env.random import Random
 
 TOPOLOGIES: Mapping[str, tuple[str, ...]] = {"3dc": ("dc1", "dc2", "dc3")}
 """The sites of each topology; nodes are assigned to them round-robin."""
-
-SITE_DELAY_MS = 20.0
-"""The additional one-way delay of a message between sites, by default."""
-
-OPTIONS = {
-    "site-delay-ms": Option(
-        words="--topology: how long a message takes from site to site, one way",
-        default=SITE_DELAY_MS,
-        between=(0.0, 10_000.0),
-    ),
-    "link-jitter-ms": Option(
-        words="sim, local: each link between nodes has a jitter of its own, up to this",
-        default=0,
-        between=(0.0, 10_000.0),
-    ),
-}
-"""Options of the substrates that model distances."""
 
 
 def site_of(spec: TestSpec, node: str) -> str:

@@ -36,8 +36,13 @@ from splitbrain.contracts.discovery import Table
 from splitbrain.contracts.fault import BETWEEN_NODES, DISK_FAULTS, Fault
 from splitbrain.contracts.option import FIRST, FIRST_CHECKED, Option
 from splitbrain.contracts.settings import check_numbers
-from splitbrain.contracts.shared_options import NO_CHECK, RunOptions
-from splitbrain.contracts.spec import Scalar, TestSpec
+from splitbrain.contracts.shared_options import (
+    NO_CHECK,
+    ConsistencyOptions,
+    RunOptions,
+    TestbedOptions,
+)
+from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import System, fault_model_of, with_defaults
 from splitbrain.contracts.test import Test
 from splitbrain.contracts.testbed import Substrate
@@ -52,6 +57,7 @@ from splitbrain.errors import (
     Unsupported,
 )
 from splitbrain.runner.plugins import NAME, definition_line, error_line, load_module
+from splitbrain.workloads import reject_unused_options
 
 T = TypeVar("T")
 Factory = Callable[..., Any]
@@ -261,7 +267,8 @@ def resolve(spec: TestSpec, catalog: Catalog) -> Test:
     system = make_system(spec, catalog)
     if spec.workload in system.vocabularies:  # queues, where a system has its own
         spec = msgspec.structs.replace(spec, vocabulary=spec.workload)
-    spec = _with_level(spec, system, catalog.spec_for_builtins(spec).options.get("level"))
+    consistency = ConsistencyOptions.given(catalog.spec_for_builtins(spec))
+    spec = _with_level(spec, system, consistency)
     workload = make_workload(spec, catalog)
     spec = msgspec.structs.replace(spec, vocabulary=workload.vocabulary)
     if workload.vocabulary not in system.vocabularies:
@@ -271,13 +278,7 @@ def resolve(spec: TestSpec, catalog: Catalog) -> Test:
             f"{spec.system} does not offer; choose {alternatives}"
         )
     refuse_missing_methods(system, workload)
-    if "level" in catalog.spec_for_builtins(spec).options and workload.vocabulary != "txn":
-        raise RequestError(f"--level is for transactions, and {spec.workload} has none")
-    if spec.options.get("read-from") == "stale" and not workload.stale:
-        raise RequestError(
-            f"option read-from=stale: {spec.workload} reads no older versions; snapshot-reads and "
-            "versioned do"
-        )
+    reject_unused_options(spec, workload, consistency)
     for check in RunOptions.of(spec).check:
         if check != NO_CHECK and check not in system.checks:
             raise Unsupported(f"--check {check}: {spec.system} has no way to tell")
@@ -311,7 +312,7 @@ def resolve(spec: TestSpec, catalog: Catalog) -> Test:
         faults=(available & frozenset(fault_model)) | possible_kinds,
         outside=outside_model,
         serving=client_nodes,
-        served_rest=catalog.spec_for_builtins(spec).options.get("served-clients") == "rest",
+        served_rest=RunOptions.of(catalog.spec_for_builtins(spec)).served_clients == "rest",
     )
 
 
@@ -410,22 +411,22 @@ def _workloads_for(spec: TestSpec, system: System, catalog: Catalog) -> Iterator
             yield name
 
 
-def _with_level(spec: TestSpec, system: System, named_level: Scalar | None) -> TestSpec:
+def _with_level(spec: TestSpec, system: System, given: ConsistencyOptions) -> TestSpec:
     """The spec with what the system says about its transactions, and the level to judge them by.
 
     Raises:
         RequestError: the system does not have that isolation level.
         UnknownName: the level to judge by is unknown.
     """
-    isolation = spec.options.get("isolation")
+    isolation = given.isolation
     if isolation is not None and isolation not in system.isolation:
         raise RequestError(
             f"option isolation={isolation}: {spec.system} has {', '.join(system.isolation)}"
         )
-    if named_level is not None:
+    if given.level is not None:
         from splitbrain.checkers.isolation.levels import level_of
 
-        level = level_of(str(named_level))
+        level = level_of(given.level)
     elif {"txn", spec.workload} & system.vocabularies:
         level = system.level(spec)
     else:
@@ -475,7 +476,7 @@ def _check_topology(spec: TestSpec) -> None:
         Unsupported: the substrate's links have no constant delays: there a delay is a fault that heals.
     """
     if not spec.topology:
-        if "site-delay-ms" in spec.options:
+        if TestbedOptions.given(spec).site_delay_ms is not None:
             raise RequestError("option site-delay-ms goes with --topology 3dc")
         return
     if spec.topology not in TOPOLOGIES:

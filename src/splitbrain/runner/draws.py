@@ -12,6 +12,7 @@ from collections.abc import Mapping
 
 import msgspec
 
+from splitbrain.contracts.shared_options import TestbedOptions
 from splitbrain.contracts.spec import Scalar, TestSpec
 from splitbrain.contracts.system import Choices, System
 from splitbrain.env.random import Random
@@ -26,6 +27,7 @@ from splitbrain.runner.catalog import (
     make_workload,
     nodes_for_clients,
 )
+from splitbrain.substrates.local.testbed import LocalOptions
 
 _SAMPLE_SIZE = 2
 """How many of the further faults are added; with more, a minute would be too short to prove each."""
@@ -78,11 +80,11 @@ def with_draws(spec: TestSpec, catalog: Catalog) -> TestSpec:
 def _link_options(spec: TestSpec) -> Mapping[str, Scalar]:
     """The option for jitter, on substrates whose links can have it permanently."""
     if spec.substrate != "sim" and not (
-        spec.substrate == "local" and spec.options.get("proxies", True)
+        spec.substrate == "local" and LocalOptions.of(spec).proxies
     ):
         return {}
     choices = Choices(Random(spec.seed).child("draws"))
-    return {"link-jitter-ms": choices.choice("link-jitter-ms", _JITTERS_MS)}
+    return TestbedOptions.named(link_jitter_ms=choices.choice("link-jitter-ms", _JITTERS_MS))
 
 
 def possible_faults(spec: TestSpec, catalog: Catalog, system: System) -> tuple[str, ...]:

@@ -11,11 +11,14 @@ from typing import Any
 import msgspec
 
 from splitbrain.contracts.settings import DEFAULTS, SETTINGS
+from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import System
 from splitbrain.errors import RequestError
 from splitbrain.nemesis.rotation import required_faults
 from splitbrain.runner.catalog import Catalog, further_nodes, inside_model, make_system, resolve
+from splitbrain.substrates.docker.options import DockerOptions
+from splitbrain.substrates.ssh.options import SshOptions
 from splitbrain.systems.endpoints import addresses_in
 
 
@@ -47,7 +50,7 @@ def make_spec(settings: Mapping[str, Any], catalog: Catalog) -> TestSpec:
     options |= {name: value for name, value in flags.items() if value}
     existing_nodes = _existing_nodes(options, values)
     # Workers are spread over as many nodes as there are endpoints.
-    node_count = len(addresses_in(options.get("endpoints", ""))) or values["nodes"]
+    node_count = len(addresses_in(RunOptions.of(options).endpoints or "")) or values["nodes"]
     if node_count < 1:
         raise RequestError(f"--nodes {node_count} must be at least 1")
     nodes = existing_nodes or tuple(f"n{number + 1}" for number in range(node_count))
@@ -175,7 +178,8 @@ def _existing_nodes(options: Mapping[str, Any], values: Mapping[str, Any]) -> tu
         RequestError: they do not match ``--on``, or their number is not that of ``--nodes``.
         HostError: no engine answers, or these containers cannot be nodes.
     """
-    if options.keys() & {"compose", "containers"}:
+    docker, hosts = DockerOptions.given(options), SshOptions.given(options).hosts
+    if docker.compose is not None or docker.containers is not None:
         if values["on"] != "docker":
             raise RequestError(
                 f"--compose and --container go with --on docker, not with --on {values['on']}"
@@ -183,10 +187,10 @@ def _existing_nodes(options: Mapping[str, Any], values: Mapping[str, Any]) -> tu
         from splitbrain.substrates.docker.substrate import node_names
 
         names = node_names(TestSpec(workload="", options=options))
-    elif values["on"] == "ssh" and "hosts" in options:
+    elif values["on"] == "ssh" and hosts is not None:
         from splitbrain.substrates.ssh.hosts import split_hosts
 
-        names = tuple(entry.name for entry in split_hosts(str(options["hosts"])))
+        names = tuple(entry.name for entry in split_hosts(hosts))
     else:
         return ()
     if values["nodes"] not in (len(names), DEFAULTS["nodes"]):
@@ -203,7 +207,7 @@ def with_checks(spec: TestSpec, system: System) -> TestSpec:
     The checks compare nodes, so there must be at least two.
     """
     checks = sorted(system.checks)
-    if not checks or "check" in spec.options or len(spec.nodes) < 2:
+    if not checks or RunOptions.given(spec).check is not None or len(spec.nodes) < 2:
         return spec
     options = {**spec.options, "check": ",".join(checks)}
     return msgspec.structs.replace(spec, options=options)

@@ -1,7 +1,8 @@
 """The substrate ``local``: nodes are operating-system processes on this machine; no root, no Docker."""
 
 from splitbrain.contracts import topology
+from splitbrain.contracts.shared_options import TestbedOptions
 from splitbrain.substrates.local.testbed import LocalOptions, LocalSubstrate
 
 SUBSTRATES = {"local": LocalSubstrate}
-OPTIONS = {**LocalOptions.declarations(), **topology.OPTIONS}
+OPTIONS = {**LocalOptions.declarations(), **TestbedOptions.declarations()}

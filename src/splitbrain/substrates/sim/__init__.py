@@ -8,8 +8,13 @@ settings of a run.
 from __future__ import annotations
 
 from splitbrain.contracts import topology
+from splitbrain.contracts.shared_options import TestbedOptions
 from splitbrain.substrates.sim.knobs import KnobOptions, SimOptions
 from splitbrain.substrates.sim.testbed import SimSubstrate
 
 SUBSTRATES = {"sim": SimSubstrate}
-OPTIONS = {**KnobOptions.declarations(), **SimOptions.declarations(), **topology.OPTIONS}
+OPTIONS = {
+    **KnobOptions.declarations(),
+    **SimOptions.declarations(),
+    **TestbedOptions.declarations(),
+}

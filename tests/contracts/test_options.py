@@ -1,0 +1,175 @@
+"""Typed options: the mechanism, the listing, the reference, and that the source uses nothing else."""
+
+from __future__ import annotations
+
+import json
+import math
+from pathlib import Path
+from typing import Any, Literal
+
+import pytest
+from click.testing import CliRunner
+
+import splitbrain
+from splitbrain.cli import main
+from splitbrain.contracts.option import Options, option
+from splitbrain.contracts.spec import TestSpec
+from splitbrain.contracts.system import System, longest_op_timeout_s
+from splitbrain.errors import RequestError
+from splitbrain.runner.catalog import builtin
+
+SOURCE = Path(splitbrain.__file__).parent
+SCRIPTS = Path(__file__).parents[2] / "scripts"
+
+
+class CacheOptions(Options, owner="cache"):
+    max_entries: int = option(100, "Entries.", between=(1, math.inf))
+    ttl_s: float | None = option(None, "Lifetime.")
+    warm: bool = option(False, "Warm up.")
+    eviction: Literal["lru", "random"] = option("lru", "Eviction.")
+    tiers: tuple[Literal["ram", "disk", "none"], ...] = option((), "Tiers.", alone="none")
+    label: str = option("", "Label.")
+
+
+class LargeCacheOptions(CacheOptions, owner="large"):
+    max_entries = 5000
+    shards: int = option(2, "Shards.")
+
+
+@pytest.mark.parametrize(
+    ("name", "given", "value"),
+    [
+        ("max-entries", 1e6, 1_000_000),
+        ("ttl-s", 2, 2.0),
+        ("warm", "yes", True),
+        ("warm", "off", False),
+        ("warm", 0, False),
+        ("eviction", "random", "random"),
+        ("tiers", "ram, disk", ("ram", "disk")),
+        ("label", 7, "7"),
+        ("label", True, "true"),
+    ],
+)
+def test_a_valid_value_has_the_declared_type(name: str, given: Any, value: Any) -> None:
+    CacheOptions.declarations()[name].check(name, given)
+    options = CacheOptions.of(TestSpec(workload="", options={name: given}))
+    assert repr(getattr(options, name.replace("-", "_"))) == repr(value)
+
+
+@pytest.mark.parametrize(
+    ("name", "given", "message"),
+    [
+        ("max-entries", 0, "a whole number of at least 1"),
+        ("max-entries", 2.5, "a whole number"),
+        ("max-entries", math.inf, "a whole number"),
+        ("max-entries", True, "a whole number"),
+        ("ttl-s", math.nan, "a number from 0 to 1000000"),
+        ("ttl-s", "soon", "a number"),
+        ("warm", "maybe", "one of true, false"),
+        ("eviction", "fifo", "one of lru, random"),
+        ("tiers", "ram,tape", "tape"),
+        ("tiers", "ram,none", "none cannot be joined"),
+    ],
+)
+def test_an_invalid_value_is_rejected(name: str, given: Any, message: str) -> None:
+    with pytest.raises(RequestError, match=f"option {name}={given}: .*{message}"):
+        CacheOptions.declarations()[name].check(name, given)
+
+
+def test_a_subclass_changes_a_default_and_inherits_the_rest() -> None:
+    declared = LargeCacheOptions.declarations()
+    assert declared["max-entries"] == CacheOptions.declarations()["max-entries"].by_default(
+        5000
+    )
+    assert (declared["max-entries"].owner, declared["shards"].owner) == ("cache", "large")
+    assert (CacheOptions().max_entries, LargeCacheOptions().max_entries) == (100, 5000)
+
+
+def test_a_given_value_overrides_every_default() -> None:
+    assert CacheOptions.of({}, max_entries=7).max_entries == 7
+    assert CacheOptions.of({"max-entries": 8}, max_entries=7).max_entries == 8
+    given = CacheOptions.given({"warm": False})
+    assert (given.warm, given.max_entries) == (False, None)
+
+
+def test_only_the_options_that_are_read_are_converted() -> None:
+    options = CacheOptions.of({"ttl-s": "a plugin's value", "warm": True})
+    assert options.warm
+    with pytest.raises(RequestError, match="a number is needed"):
+        _ = options.ttl_s
+
+
+def test_mistakes_in_code_raise() -> None:
+    class Untyped(Options):
+        sizes: list[int] = option(None, "Sizes.")
+
+    with pytest.raises(TypeError, match="cannot have the type"):
+        Untyped.declarations()
+    with pytest.raises(TypeError, match="has no option 'wram'"):
+        CacheOptions.named(wram=True)
+    with pytest.raises(AttributeError, match="immutable"):
+        CacheOptions().warm = True
+
+
+@pytest.mark.parametrize(
+    ("default_s", "options", "client_s", "harness_s"),
+    [(9.0, {}, 9.0, 9.0), (0.5, {}, 0.5, 2.0), (9.0, {"op-timeout": 0.3}, 0.3, 0.3)],
+)
+def test_the_harness_waits_at_least_as_long_as_the_client(
+    default_s: float, options: dict[str, float], client_s: float, harness_s: float
+) -> None:
+    class Store(System):
+        def default_op_timeout_s(self, spec: TestSpec) -> float:
+            return default_s
+
+    spec = TestSpec(workload="", options=options)
+    assert Store().op_timeout_s(spec) == client_s
+    assert longest_op_timeout_s(Store(), spec) == harness_s
+
+
+def list_options(*arguments: str) -> dict[str, dict[str, Any]]:
+    result = CliRunner().invoke(main, ["list", "options", "--json", *arguments])
+    return {row["name"]: row for row in json.loads(result.stdout)["options"]}
+
+
+def test_the_listing_has_every_option_under_its_owner() -> None:
+    rows = list_options()
+    assert list(rows) == sorted(builtin().options)
+    assert rows["answered-share"].items() >= {
+        "owner": "run", "type": "number", "minimum": 0, "maximum": 1, "default": 0.9
+    }.items()  # fmt: skip
+    assert rows["keys"]["default"] is None
+    text = CliRunner().invoke(main, ["list", "options"]).stdout
+    assert text.startswith("run:\n  answered-share  (number from 0 to 1; default: 0.9)\n")
+    assert "\n  keys  (integer from 1 to 1000000; default: depends on the workload)\n" in text
+
+
+def test_the_listing_for_a_system_omits_the_options_of_others(tmp_path: Path) -> None:
+    general = {"op-timeout", "keys", "shapes", "image", "client-program"}
+    specific = {"fsync", "replication", "log-bin", "split-keys", "lock-ttl-ms", "flavour"}
+    plugin = tmp_path / "mine.py"
+    plugin.write_text(
+        "import splitbrain as sb\n"
+        "class Mine(sb.bundled('system', 'postgres')): name = 'mine'\n"
+        "SYSTEMS, OPTIONS = {'mine': Mine}, {'flavour': 'Of my fork.'}\n"
+    )
+    for arguments, expected in (
+        (["--system", "postgres"], {"fsync", "replication"}),
+        (["--system", "mariadb"], {"log-bin", "replication"}),
+        (["--system", "minitikv"], {"split-keys", "lock-ttl-ms"}),
+        (["--system", "mine", "--load", str(plugin)], {"fsync", "replication", "flavour"}),
+    ):
+        assert list_options(*arguments).keys() & (general | specific) == general | expected
+
+
+@pytest.mark.parametrize(
+    ("kind", "system", "message"),
+    [
+        ("options", "postgress", "postgres"),
+        ("bugs", "postgres", "--system is for `list options`"),
+    ],
+)
+def test_a_wrong_system_flag_is_rejected(kind: str, system: str, message: str) -> None:
+    result = CliRunner().invoke(main, ["list", kind, "--system", system])
+    assert result.exit_code == 2
+    assert message in result.stderr
