@@ -14,13 +14,14 @@ INTRODUCTION = """\
 
 <!-- Made by `python scripts/make_options.py`; change the declarations, not this page. -->
 
-Set an option with `--option NAME=VALUE` (or `-o`), with `options = { NAME = VALUE }` in a drill or an experiment, or with
-`options={"NAME": VALUE}` in Python. An unknown name or an invalid value is rejected before the run starts, with exit code 2.
-Lists are separated by commas. In the descriptions, T is the election timeout of the system under test.
+Set an option with `--option NAME=VALUE` (or `-o`), with `options = { NAME = VALUE }` in a drill or an
+experiment, or with `options={"NAME": VALUE}` in Python. An unknown name or an invalid value is rejected
+before the run starts, with exit code 2. Lists are separated by commas.
 
-`splitbrain list options` prints this reference, and `--system postgres` omits the options of other systems. With
-`--load FILE.py` it includes [a plugin's options](extending.md#an-option). With `--json`, each option has the keys `name`,
-`description`, `owner`, `type`, `values`, `minimum`, `maximum`, `default` and `systems`; those that do not apply are null.
+`splitbrain list options` prints this reference, and `--system postgres` omits the options of other
+systems. With `--load FILE.py` it includes [a plugin's options](extending.md#an-option). With `--json`,
+each option has the keys `name`, `description`, `owner`, `type`, `values`, `minimum`, `maximum`,
+`default` and `systems`; those that do not apply are null.
 
 The options are grouped by the component that declares them.
 """

@@ -39,6 +39,7 @@ if TYPE_CHECKING:
     from splitbrain.nemesis.custom import fault
     from splitbrain.nemesis.ledger import Harm
     from splitbrain.runner.catalog import bundled
+    from splitbrain.runner.check import check
     from splitbrain.skeletons import stand_in
     from splitbrain.systems.endpoint_system import EndpointSystem
     from splitbrain.systems.program import ProgramSystem, outcome
@@ -89,6 +90,7 @@ __all__ = [
     "Workload",
     "__version__",
     "bundled",
+    "check",
     "fault",
     "kv_ops",
     "option",
@@ -134,6 +136,7 @@ _HOMES = {
     "Versioned": "splitbrain.systems.sessions",
     "Workload": "splitbrain.contracts.workload",
     "bundled": "splitbrain.runner.catalog",
+    "check": "splitbrain.runner.check",
     "fault": "splitbrain.nemesis.custom",
     "kv_ops": "splitbrain.workloads.kv",
     "option": "splitbrain.contracts.option",
