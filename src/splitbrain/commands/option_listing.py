@@ -60,8 +60,8 @@ def entries(catalog: Catalog, system: str | None = None) -> list[Entry]:
             declarations[name].append(option)
             packages[name].add(_package_of(module))
     systems_of = defaultdict[str, set[str]](set)
-    for module, systems in Table[Any]("SYSTEMS").by_module().items():
-        systems_of[_package_of(module)].update(systems)
+    for module, factories in Table[Any]("SYSTEMS").by_module().items():
+        systems_of[_package_of(module)].update(factories)
     flags = {setting.key for setting in SETTINGS.values()}
 
     found = []
