@@ -40,6 +40,8 @@ if TYPE_CHECKING:
     from splitbrain.nemesis.ledger import Harm
     from splitbrain.runner.catalog import bundled
     from splitbrain.runner.check import check
+    from splitbrain.runner.request import run
+    from splitbrain.runner.result import RunResult
     from splitbrain.skeletons import stand_in
     from splitbrain.systems.endpoint_system import EndpointSystem
     from splitbrain.systems.program import ProgramSystem, outcome
@@ -76,6 +78,7 @@ __all__ = [
     "Proof",
     "RequestError",
     "Result",
+    "RunResult",
     "SequentialObject",
     "Shape",
     "SqlSystem",
@@ -95,6 +98,7 @@ __all__ = [
     "kv_ops",
     "option",
     "outcome",
+    "run",
     "stand_in",
 ]
 
@@ -123,6 +127,7 @@ _HOMES = {
     "Proof": "splitbrain.contracts.fault",
     "RequestError": "splitbrain.errors",
     "Result": "splitbrain.checkers.verdict",
+    "RunResult": "splitbrain.runner.result",
     "SequentialObject": "splitbrain.checkers.linearizable.sequential_object",
     "Shape": "splitbrain.contracts.fault",
     "SqlSystem": "splitbrain.systems.sql.own",
@@ -141,6 +146,7 @@ _HOMES = {
     "kv_ops": "splitbrain.workloads.kv",
     "option": "splitbrain.contracts.option",
     "outcome": "splitbrain.systems.program",
+    "run": "splitbrain.runner.request",
     "stand_in": "splitbrain.skeletons",
 }
 
