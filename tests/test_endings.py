@@ -9,6 +9,8 @@ from pathlib import Path
 
 import pytest
 
+import splitbrain
+
 ENTRY_POINTS = (["-m", "splitbrain"], ["-c", "from splitbrain.__main__ import main; main()"])
 
 PLUGIN = """
@@ -52,6 +54,12 @@ def test_a_broken_installation_is_no_verdict(entry: list[str], tmp_path: Path) -
     assert "Traceback (most recent call last)" in log.read_text()
 
 
+def test_errors_can_be_imported_without_any_installed_package(tmp_path: Path) -> None:
+    source = str(Path(splitbrain.__file__).parents[1])
+    script = f"import sys; sys.path.append({source!r}); import splitbrain.errors"
+    assert run_python(tmp_path, "-S", "-c", script).returncode == 0
+
+
 def test_an_interrupt_while_it_is_loaded_is_told_as_one(tmp_path: Path) -> None:
     (tmp_path / "msgspec.py").write_text("raise KeyboardInterrupt\n")
     result = run_python(tmp_path, "-m", "splitbrain", "list", "bugs")
@@ -80,7 +88,7 @@ def test_nobody_reads_any_more(arguments: str, tmp_path: Path) -> None:
     assert result.returncode == 4
 
 
-def test_neither_memory_nor_words_are_left(tmp_path: Path) -> None:
+def test_out_of_memory_while_reporting_an_error_still_exits_with_4(tmp_path: Path) -> None:
     script = """
 import splitbrain.commands.listing as listing
 from splitbrain import errors

@@ -1,27 +1,30 @@
-"""Every exception that splitbrain raises on purpose, and who has to fix its cause.
+"""The exceptions of splitbrain, and functions that describe any exception in one line.
 
     SplitbrainError
-    ├── RequestError        (exit 2)  the request is malformed: the caller has to correct it
-    │   ├── UnknownName               no workload, fault, system, bug ... of that name
-    │   ├── MalformedFile             file, line, what is wrong
-    │   ├── BadOperation              an operation of a history that no checker can judge
-    │   ├── PluginError               a mistake in a file given by --load: file and line
-    │   └── NewerStore                a run directory written by a newer version
+    ├── RequestError        (exit 2)  the request is malformed, and the caller has to correct it
+    │   ├── UnknownName               there is no workload, fault, system ... of that name
+    │   ├── MalformedFile             a file does not have the expected format
+    │   ├── BadOperation              an operation of a history cannot be checked
+    │   ├── PluginError               a file given by --load has a mistake
+    │   └── NewerStore                a run directory was written by a newer version
     ├── CannotError         (exit 4)  the request is well-formed, but impossible here
-    │   ├── Unsupported               a fault or ability that the substrate lacks, and what would help
-    │   │   └── NotInstalled          a program or package that a system needs, and how to install it
-    │   ├── NodeFailed                a node did not start: the end of its log
-    │   └── HostError                 a port taken, a full disk, no permission
-    └── HarnessError        (exit 4)  the harness or a plug-in broke its contract
+    │   ├── Unsupported               the substrate does not support a fault or feature
+    │   │   └── NotInstalled          a program or package that a system needs is missing
+    │   ├── NodeFailed                a node did not start
+    │   └── HostError                 a port is taken, a disk is full, a permission is missing
+    └── HarnessError        (exit 4)  the harness or a plugin broke its contract
         └── ReplyTooDeep    (exit 2)  a client or node program printed JSON that is nested too deeply
 
     Definite                          raised by a client: the operation certainly did not happen
-    └── Undecodable                   and the stored data that it returned is not a value: an anomaly
-    Undetermined                      raised by a client: it may have happened, now or later
-    NodeHalted                        raised in a node at a fail point: the node ends there
+    └── Undecodable                   it also returned stored data that is not a value: an anomaly
+    Undetermined                      raised by a client: the operation may have happened, or still may
+    NodeHalted                        raised in a node that has reached an armed fail point
 
-Each message is one line: what is wrong, where, and how to correct it.  The command line prints it
-unchanged and exits with ``exit_code``; no other module knows the exit codes of errors.
+The message of a ``SplitbrainError`` is one line that states what is wrong, where, and how to correct
+it.  The command line prints it unchanged and exits with ``exit_code``.  Any other exception that ends a
+command is described by ``tell_unforeseen``, and the exit code is 4.
+
+This module imports only the standard library, because it also has to report a broken installation.
 """
 
 from __future__ import annotations
@@ -37,15 +40,8 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, Final
 
-_PACKAGE_DIRECTORY = str(Path(__file__).parent)
-_STANDARD_LIBRARY = str(Path(os.__file__).parent) + os.sep
-_INSTALLED_PACKAGE = re.compile(r"[/\\](?:site|dist)-packages[/\\]")
-_ENVIRONMENT_ERRORS = (OSError, EOFError, MemoryError, UnicodeDecodeError)
-_GENERIC_ERRORS = (Exception, RuntimeError, AssertionError)
-"""Clients raise these also because of an unexpected response, so they do not prove a mistake."""
-_DB_API_MISTAKES = frozenset({"ProgrammingError", "DataError", "NotSupportedError"})
-"""Names of PEP 249 for errors that the author of a statement has made."""
-_MISTAKE_LENGTH_MAX = 400
+# --- errors that end a command ------------------------------------------------------------------
+
 _PLUGIN_TABLES = {
     "workload": "WORKLOADS",
     "system": "SYSTEMS",
@@ -53,7 +49,7 @@ _PLUGIN_TABLES = {
     "model": "MODELS",
     "option": "OPTIONS",
 }
-"""The tables in which a plug-in file names its entries, by kind."""
+"""The tables in which a plugin file declares its entries, by kind."""
 
 
 class SplitbrainError(Exception):
@@ -76,9 +72,9 @@ class RequestError(SplitbrainError):
 
 
 class UnknownName(RequestError):
-    """A name that is not in the catalogue, with the most similar ones that are.
+    """A name that is not in the catalog, with the most similar ones that are.
 
-    ``loaded`` is for names that a plug-in may define: the plug-in files that were loaded.
+    ``loaded`` is for names that a plugin may define: the plugin files that were loaded.
     """
 
     def __init__(
@@ -116,7 +112,7 @@ class MalformedFile(RequestError):
 
 
 class BadOperation(RequestError):
-    """An operation of a history that cannot be judged; ``op`` is its event."""
+    """An operation of a history that cannot be checked; ``op`` is its event."""
 
     def __init__(self, op: Any, problem: str) -> None:
         super().__init__(f"event {op.index}: {problem}")
@@ -125,7 +121,7 @@ class BadOperation(RequestError):
 
 
 class PluginError(RequestError):
-    """A plug-in file given by ``--load`` does not load; names its file and line."""
+    """A plugin file given by ``--load`` has a mistake; the message names the file and line."""
 
     def __init__(self, path: object, line: int | None, problem: str) -> None:
         location = str(path) if line is None else f"{path}:{line}"
@@ -143,7 +139,7 @@ class CannotError(SplitbrainError):
 
 
 class Unsupported(CannotError):
-    """The substrate lacks an ability; the message says what would make it possible."""
+    """The substrate does not support something; the message states what would make it possible."""
 
 
 class NotInstalled(Unsupported):
@@ -164,17 +160,20 @@ class NodeFailed(CannotError):
 
 
 class HostError(CannotError):
-    """The machine refuses: a port is taken, a disk is full, a permission is missing."""
+    """A resource of this machine is unavailable, such as a port, disk space or a permission."""
 
 
 class HarnessError(SplitbrainError):
-    """The harness or a plug-in broke its contract; the history so far is kept."""
+    """The harness or a plugin broke its contract; the history so far is kept."""
 
 
 class ReplyTooDeep(HarnessError):
     """A program's JSON is nested too deeply.  The run ends, with the exit code of malformed input."""
 
     exit_code = 2
+
+
+# --- outcomes of operations and nodes -----------------------------------------------------------
 
 
 class _Untold:
@@ -260,13 +259,6 @@ def _value_text(value: object, length_max: int) -> str:
     )
 
 
-class NodeHalted(SystemExit):
-    """A node has reached an armed fail point, and ends there as if killed; this is not a crash.
-
-    It is not an ``Exception``, so that no handler in the node treats it as an error.
-    """
-
-
 class Undetermined(Exception):
     """Raised by a client: the operation may have happened, or may happen yet (-> ``info``)."""
 
@@ -274,6 +266,26 @@ class Undetermined(Exception):
         super().__init__(f"{code}: {detail}" if detail else code)
         self.code = code
         self.detail = detail
+
+
+class NodeHalted(SystemExit):
+    """A node has reached an armed fail point, and ends there as if killed; this is not a crash.
+
+    It is not an ``Exception``, so that no handler in the node treats it as an error.
+    """
+
+
+# --- locating a mistake in the user's code ------------------------------------------------------
+
+_PACKAGE_DIRECTORY = str(Path(__file__).parent)
+_STANDARD_LIBRARY = str(Path(os.__file__).parent) + os.sep
+_INSTALLED_PACKAGE = re.compile(r"[/\\](?:site|dist)-packages[/\\]")
+_ENVIRONMENT_ERRORS = (OSError, EOFError, MemoryError, UnicodeDecodeError)
+_GENERIC_ERRORS = (Exception, RuntimeError, AssertionError)
+"""Clients raise these also because of an unexpected response, so they do not prove a mistake."""
+_DB_API_MISTAKES = frozenset({"ProgrammingError", "DataError", "NotSupportedError"})
+"""Names of PEP 249 for errors that the author of a statement has made."""
+_MISTAKE_LENGTH_MAX = 400
 
 
 def whose(thing: object) -> str:
@@ -359,13 +371,6 @@ def _user_location(exc: BaseException) -> str | None:
     return next((location for class_ in classes if (location := _class_location(class_))), None)
 
 
-def is_user_file(file: str) -> bool:
-    """Whether a file belongs neither to splitbrain, nor to Python, nor to an installed package."""
-    return not file.startswith(
-        (_PACKAGE_DIRECTORY + os.sep, _STANDARD_LIBRARY, "<")
-    ) and not _INSTALLED_PACKAGE.search(file)
-
-
 def _class_location(class_: type) -> str | None:
     """``client.py:8`` for a class in a user's file, else None."""
     import inspect
@@ -379,14 +384,22 @@ def _class_location(class_: type) -> str | None:
         return None
 
 
-TRACEBACK = "SPLITBRAIN_TRACEBACK"
-"""If this environment variable is set, tracebacks go to stderr instead of the file."""
+def is_user_file(file: str) -> bool:
+    """Whether a file belongs neither to splitbrain, nor to Python, nor to an installed package."""
+    return not file.startswith(
+        (_PACKAGE_DIRECTORY + os.sep, _STANDARD_LIBRARY, "<")
+    ) and not _INSTALLED_PACKAGE.search(file)
 
+
+# --- unexpected exceptions ----------------------------------------------------------------------
+
+TRACEBACK = "SPLITBRAIN_TRACEBACK"
+"""If this environment variable is set, tracebacks go to stderr instead of errors.log."""
 _LOG_BYTES = 1 << 20
 
 
 def tell_unforeseen(error: BaseException) -> str:
-    """Describe the error in one line, which ends with the location of the traceback."""
+    """Save the traceback of an unexpected exception, and describe the exception in one line."""
     frames = traceback.extract_tb(error.__traceback__)
     location = f" at {frames[-1].filename}:{frames[-1].lineno}" if frames else ""
     message = " ".join(str(error).split())
