@@ -177,9 +177,10 @@ def command(
 
     if arguments["report"] is not None and len(paths) > 1:
         raise RequestError("--report writes one report: check one path at a time with it")
-    if initial is not None:
-        arguments["initial"] = _json_value(initial)
     options = parse_arguments(arguments, own_process=True)
+    if initial is not None:
+        value = _json_value(initial)
+        options = msgspec.structs.replace(options, initial=value, initial_is_nil=value is None)
     request = Request(options=options, load=load, as_json=as_json)
     reports = []
     for path_report in check_paths(paths, request, start_s):
