@@ -14,8 +14,6 @@ from random import Random
 import pytest
 from click.testing import Result
 
-from splitbrain.commands import check as cli_check
-
 Invoke = Callable[..., Result]
 OneLine = Callable[[Result], str]
 
@@ -253,7 +251,7 @@ def test_processes_for_many_paths_say_what_one_says(
     paths[5].unlink()
     results = []
     for alone_s in (60.0, 0.0):
-        monkeypatch.setattr(cli_check, "_ALONE_S", alone_s)
+        monkeypatch.setattr("splitbrain.runner.check._ALONE_S", alone_s)
         results.append(invoke("check", *paths, "--model", "register", *words.split()))
     sequential, parallel = results
     assert (sequential.exit_code, parallel.exit_code) == (1, 1)
@@ -265,7 +263,7 @@ def test_processes_for_many_paths_say_what_one_says(
 def test_open_files_are_checked_here(
     invoke: Invoke, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(cli_check, "_ALONE_S", 0.0)
+    monkeypatch.setattr("splitbrain.runner.check._ALONE_S", 0.0)
     path = tmp_path / "history.jsonl"
     path.write_text(JSONL.replace("READ", "1"))
     with path.open() as first, path.open() as second:

@@ -1,4 +1,4 @@
-"""``splitbrain demo``: two tests on real nodes, one of a correct cluster and one with a seeded bug.
+"""The runs of ``splitbrain demo``: two tests of minitikv, one correct and one with a seeded bug.
 
 The first run is a correct minitikv under partitions and kills: valid.  The second acknowledges a write
 as soon as the leader has logged it; the leader is isolated again and again, so acknowledged writes are

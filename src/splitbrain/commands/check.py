@@ -1,30 +1,19 @@
-"""``splitbrain check``: checks run directories and history files, and prints a verdict for each.
-
-This process checks the paths alone at first, because most checks take less than a second and starting
-a process takes a fifth of a second.  After one second of CPU time, the remaining paths go to one worker
-process per core.  The verdicts are printed in the order of the paths.
-"""
+"""``splitbrain check``: checks run directories and history files, and prints a verdict for each."""
 
 from __future__ import annotations
 
 import json
-import math
 import time
 from collections.abc import Iterator, Sequence
-from functools import cache
+from functools import cache, partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, get_args
+from typing import TYPE_CHECKING, Any, get_args
 
 import click
 import msgspec
 
 from splitbrain.checkers.verdict import VALID
-from splitbrain.commands.flags import (
-    JSON,
-    LOAD,
-    POSITIVE,
-    NumberRange,
-)
+from splitbrain.commands.flags import JSON, LOAD, POSITIVE, NumberRange
 from splitbrain.commands.output import (
     combined_row,
     error_row,
@@ -48,10 +37,6 @@ if TYPE_CHECKING:
 
 TALLY_ABOVE = 10
 """If more paths are checked, a last line counts their verdicts."""
-_ALONE_S: Final = 1.0
-"""Processor time after which other processes are started."""
-_OPEN_FILE_PREFIXES: Final = ("/dev/fd/", "/dev/std", "/proc/")
-"""Such paths are open files of this process, such as the shell's ``<(command)``; others lack them."""
 
 
 @click.command("check")
@@ -183,7 +168,7 @@ def command(
         options = msgspec.structs.replace(options, initial=value, initial_is_nil=value is None)
     request = Request(options=options, load=load, as_json=as_json)
     reports = []
-    for path_report in check_paths(paths, request, start_s):
+    for path_report in _reports(paths, request, start_s):
         reports.append(path_report)
         for note in path_report.notes:
             click.echo(note, err=True)
@@ -220,15 +205,7 @@ class Request(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class PathReport(msgspec.Struct, frozen=True, kw_only=True):
-    """What is printed about one path.
-
-    Attributes:
-        verdict: the verdict, or ``error``.
-        exit_code: the exit code if this was the only path.
-        lines: lines for stdout.
-        notes: lines for stderr.
-        row: the JSON object; empty if none was requested.
-    """
+    """What is printed about one path: ``lines`` or the JSON ``row`` on stdout, ``notes`` on stderr."""
 
     verdict: str
     exit_code: int
@@ -237,30 +214,22 @@ class PathReport(msgspec.Struct, frozen=True, kw_only=True):
     row: dict[str, Any] = {}
 
 
-def check_paths(
-    paths: Sequence[Path], request: Request, start_s: float
-) -> Iterator[PathReport]:
-    """Yield a report for each path, also for one that causes an error, unless it is the only path.
+def _reports(paths: Sequence[Path], request: Request, start_s: float) -> Iterator[PathReport]:
+    """Yield a report for each path, also for one that causes an error, unless it is the only path."""
+    from splitbrain.runner.check import map_paths
 
-    Args:
-        paths: run directories and history files.
-        request: how to check them.
-        start_s: start of the command on the monotonic clock; the first path's budget counts from then.
-    """
-    _catalog(request.load)  # a mistake in a plug-in ends the command
+    _catalog(request.load)  # a mistake in a plugin ends the command
     if len(paths) == 1:
-        yield _judge(paths[0], request, start_s)
+        yield _report(request, paths[0], start_s)
         return
-    in_this_process = any(str(path).startswith(_OPEN_FILE_PREFIXES) for path in paths)
-    alone_until_s = math.inf if in_this_process else time.process_time() + _ALONE_S
-    for index, path in enumerate(paths):
-        if index and time.process_time() > alone_until_s:
-            yield from _check_in_processes(paths[index:], request)
-            return
-        yield _judge_or_explain(path, request, None if index else start_s)
+    reports = map_paths(
+        partial(_report_or_error, request), paths, request.options.budget_mb, start_s
+    )
+    for path, report in zip(paths, reports, strict=True):
+        yield _error_report(path, report) if isinstance(report, HostError) else report
 
 
-def _judge(path: Path, request: Request, start_s: float | None) -> PathReport:
+def _report(request: Request, path: Path, start_s: float | None) -> PathReport:
     from splitbrain.runner.check import check_path
     from splitbrain.runner.judge import EXIT_CODES
 
@@ -298,10 +267,10 @@ def checked_row(checked: Checked) -> dict[str, Any]:
     return {"path": str(checked.path), **row, **checks}
 
 
-def _judge_or_explain(path: Path, request: Request, start_s: float | None = None) -> PathReport:
+def _report_or_error(request: Request, path: Path, start_s: float | None) -> PathReport:
     try:
-        return _judge(path, request, start_s)
-    except (Exception, SystemExit) as error:  # noqa: BLE001 - the other paths are still judged
+        return _report(request, path, start_s)
+    except (Exception, SystemExit) as error:  # noqa: BLE001 - the other paths are still checked
         return _error_report(path, error)
 
 
@@ -320,29 +289,3 @@ def _catalog(load: tuple[str, ...]) -> Catalog:
     from splitbrain.runner import catalog as catalogs
 
     return catalogs.load(load, catalogs.builtin())
-
-
-# --- processes ----------------------------------------------------------------------------------
-
-
-def _check_in_processes(paths: Sequence[Path], request: Request) -> Iterator[PathReport]:
-    from splitbrain.runner.pool import WorkerExit, WorkerPool, jobs_here
-
-    job_bytes = math.ceil(request.options.budget_mb) << 20
-    pending_paths = iter(enumerate(paths))
-    reports: dict[int, PathReport | WorkerExit] = {}
-    with WorkerPool[int](min(len(paths), jobs_here(job_bytes))) as pool:
-        for next_index, next_path in enumerate(paths):
-            while True:
-                for _, (index, path) in zip(range(pool.free), pending_paths, strict=False):
-                    pool.submit(index, _judge_or_explain, path, request)
-                if next_index in reports:
-                    break
-                reports.update(pool.results())
-            report = reports.pop(next_index)
-            if isinstance(report, WorkerExit):
-                problem = (
-                    f"{next_path}: the process that checked it has ended ({report.reason})"
-                )
-                report = _error_report(next_path, HostError(problem))
-            yield report

@@ -8,15 +8,8 @@ from typing import TYPE_CHECKING
 
 import click
 
-from splitbrain.commands.flags import (
-    STORE,
-    NumberRange,
-)
-from splitbrain.commands.output import (
-    LiveLine,
-    leave,
-    print_finished,
-)
+from splitbrain.commands.flags import STORE, NumberRange
+from splitbrain.commands.output import LiveLine, leave, print_finished
 
 if TYPE_CHECKING:
     from splitbrain.campaigns.demo import Part

@@ -29,6 +29,7 @@ from splitbrain.contracts.settings import duration_s, duration_words, shard_of
 
 if TYPE_CHECKING:
     from splitbrain.campaigns.drill.execution import DrillResult
+    from splitbrain.campaigns.drill.form import MalformedDrill
     from splitbrain.campaigns.drill.plan import Plan, Turn
     from splitbrain.campaigns.drill.runner import RunReport
     from splitbrain.results.drill.record import ScenarioRecord
@@ -115,8 +116,8 @@ def command(
     leave(outcome.exit_code)
 
 
-def refuse(error: Any, *, as_json: bool) -> NoReturn:
-    """Print each mistake in a drill's file on a line of its own, and end the command."""
+def refuse(error: MalformedDrill, *, as_json: bool) -> NoReturn:
+    """Print each mistake in a drill's file on its own line, and end the command."""
     for line in error.lines:
         click.echo(f"splitbrain: {line}", err=True)
     if as_json:
@@ -224,7 +225,6 @@ class Screen:
         self._width = max((len(scenario.name) for scenario in plan.drill.scenarios), default=0)
 
     def begin(self) -> None:
-        """Print the plan of the drill."""
         self._print(plan_text(self._plan, self._jobs))
         for scenario in self._plan.missing:
             self._print(f"     skipped {scenario.name:{self._width}}  {scenario.missing}")
@@ -233,7 +233,7 @@ class Screen:
         self._live.clear()
         click.echo(text, err=self._json)
 
-    def progress(self) -> Any:
+    def progress(self) -> LiveLine | None:
         """The callback for the progress of the next run: a live line on a terminal, else None."""
         if not self._is_live:
             return None
@@ -246,7 +246,6 @@ class Screen:
         click.echo(f"splitbrain: {text}", err=True)
 
     def report(self, report: RunReport) -> None:
-        """Print the result of a run."""
         run, scenario = report.run, report.scenario
         again = ", again" if run.repeated else ""
         # If some seeds may miss the bug, a run that misses it has not failed.
@@ -313,7 +312,7 @@ def plain_table(outcome: DrillResult) -> str:
 
 
 def print_table(outcome: DrillResult) -> None:
-    """Print the same table on a terminal, with colours."""
+    """Print the same table on a terminal, with colors."""
     from rich.box import SIMPLE
     from rich.console import Console
     from rich.table import Table

@@ -7,6 +7,7 @@ from pathlib import Path
 import click
 
 from splitbrain.commands.flags import NumberRange
+from splitbrain.errors import RequestError
 
 
 @click.command("edge")
@@ -58,7 +59,6 @@ def command(
     key: str,
 ) -> None:
     """Run a proxy beside a device, which reads and writes also without a link to the cluster."""
-    from splitbrain.errors import RequestError
     from splitbrain.systems.program import need_driver
 
     need_driver("starlette", "edge")

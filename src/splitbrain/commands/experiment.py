@@ -12,17 +12,8 @@ import msgspec
 
 from splitbrain.commands.drill import Screen as DrillScreen
 from splitbrain.commands.drill import plan_text, refuse, seeds_text
-from splitbrain.commands.flags import (
-    DRY_RUN,
-    FILE,
-    JOBS,
-    JSON,
-    STORE,
-)
-from splitbrain.commands.output import (
-    aligned,
-    leave,
-)
+from splitbrain.commands.flags import DRY_RUN, FILE, JOBS, JSON, STORE
+from splitbrain.commands.output import aligned, leave
 from splitbrain.errors import RequestError
 
 if TYPE_CHECKING:
@@ -152,7 +143,6 @@ class Screen(DrillScreen):
     """Prints the progress and the results of an experiment."""
 
     def begin(self) -> None:
-        """Print the plan of the experiment."""
         self._print(experiment_text(self._plan, self._jobs))
 
     def close(self, record: ExperimentRecord) -> None:

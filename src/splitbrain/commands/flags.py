@@ -72,7 +72,7 @@ SHRINK = click.option(
 DRY_RUN = click.option("--dry-run", is_flag=True, help="Print what would be run, and stop.")
 
 
-def retention_options(command: Any) -> Any:
+def retention_options(command: Callable[..., Any]) -> Callable[..., Any]:
     """Add the flags that limit what the results directory keeps."""
     for name, kind, help_text in (
         ("--keep-size", str, "Keep the store below this size, such as 2G."),

@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import click
 
-from splitbrain.commands.output import (
-    leave,
-)
+from splitbrain.commands.output import leave
 
 
 @click.command("heal")

@@ -11,20 +11,8 @@ from typing import TYPE_CHECKING, Any
 import click
 import msgspec
 
-from splitbrain.commands.flags import (
-    JOBS,
-    JSON,
-    LOAD,
-    POSITIVE,
-    SHRINK,
-    STORE,
-    setting_option,
-)
-from splitbrain.commands.output import (
-    LiveLine,
-    leave,
-    size_text,
-)
+from splitbrain.commands.flags import JOBS, JSON, LOAD, POSITIVE, SHRINK, STORE, setting_option
+from splitbrain.commands.output import LiveLine, leave, size_text
 from splitbrain.contracts.settings import SETTINGS, duration_words
 from splitbrain.errors import RequestError
 from splitbrain.results.text import plural

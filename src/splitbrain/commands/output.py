@@ -53,7 +53,7 @@ def explain(error: BaseException) -> tuple[str, int]:
 
 
 def print_finished(finished: RunResult) -> None:
-    """Print the result of a run and, unless it is valid, the command that repeats it."""
+    """Print the result of a run and, unless it is valid, the command that reproduces it."""
     click.echo(finished.sentence)
     if finished.cause:
         click.echo(f"why     {finished.cause}")

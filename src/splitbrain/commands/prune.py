@@ -8,14 +8,8 @@ from typing import Any
 
 import click
 
-from splitbrain.commands.flags import (
-    STORE,
-    retention_of,
-    retention_options,
-)
-from splitbrain.commands.output import (
-    pruned_text,
-)
+from splitbrain.commands.flags import STORE, retention_of, retention_options
+from splitbrain.commands.output import pruned_text
 from splitbrain.errors import RequestError
 
 

@@ -7,16 +7,8 @@ from pathlib import Path
 import click
 import msgspec
 
-from splitbrain.commands.flags import (
-    JSON,
-    LOAD,
-    RUN,
-    STORE,
-)
-from splitbrain.commands.output import (
-    leave,
-    print_finished,
-)
+from splitbrain.commands.flags import JSON, LOAD, RUN, STORE
+from splitbrain.commands.output import leave, print_finished
 from splitbrain.results.text import plural
 
 

@@ -6,9 +6,7 @@ from pathlib import Path
 
 import click
 
-from splitbrain.commands.flags import (
-    LOAD,
-)
+from splitbrain.commands.flags import LOAD
 from splitbrain.errors import RequestError
 
 

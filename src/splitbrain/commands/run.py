@@ -5,19 +5,13 @@ from __future__ import annotations
 import json
 import sys
 from collections.abc import Callable, Iterable
-from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn
 
 import click
 import msgspec
 
-from splitbrain.commands.flags import (
-    JSON,
-    LOAD,
-    STORE,
-    setting_option,
-)
+from splitbrain.commands.flags import JSON, LOAD, STORE, setting_option
 from splitbrain.commands.output import (
     LiveLine,
     combined_row,
@@ -33,6 +27,8 @@ from splitbrain.results.text import plural
 
 if TYPE_CHECKING:
     from splitbrain.contracts.spec import TestSpec
+    from splitbrain.contracts.test import Test
+    from splitbrain.runner.request import Request
 
 
 def _test_settings(command: Callable[..., Any]) -> Callable[..., Any]:
@@ -65,7 +61,6 @@ def command(
     as_json: bool, store: Path, test_count: int, dry_run: bool, **settings: Any
 ) -> None:
     """Run WORKLOAD against a system while faults are injected, and judge what happened."""
-    from splitbrain.env.signals import Signals
     from splitbrain.runner.request import Request
 
     request = Request(settings, dry_run=dry_run)
@@ -75,11 +70,10 @@ def command(
         return
     if not as_json:
         announce(test.spec, test.outside)
-    run_test = partial(request.run, store=store, signals=Signals(own_process=True))
-    _run_all(test, request.test, test_count, run_test, as_json=as_json)
+    _run_all(request, test, test_count, store, as_json=as_json)
 
 
-def _print_dry_run(test: Any, *, as_json: bool) -> None:
+def _print_dry_run(test: Test, *, as_json: bool) -> None:
     """Print the commands that would be run, or the spec if the test runs no commands."""
     from splitbrain.runner.dry_run import rehearse
 
@@ -114,19 +108,21 @@ def announce(spec: TestSpec, outside_model: Iterable[str]) -> None:
 
 
 def _run_all(
-    first_test: Any, make_test: Any, count: int, run_test: Any, *, as_json: bool
+    request: Request, first_test: Test, count: int, store: Path, *, as_json: bool
 ) -> NoReturn:
     """Run the test with ``count`` successive seeds; an error in one run does not stop the others."""
+    from splitbrain.env.signals import Signals
     from splitbrain.runner.judge import worst_exit
     from splitbrain.runner.run import Abandoned
 
+    signals = Signals(own_process=True)
     codes, rows = [], []
     for seed in range(first_test.spec.seed, first_test.spec.seed + count):
         live = LiveLine(sys.stderr)
         progress = None if as_json else live
         try:
-            test = first_test if seed == first_test.spec.seed else make_test(seed)
-            finished = run_test(test, progress=progress)
+            test = first_test if seed == first_test.spec.seed else request.test(seed)
+            finished = request.run(test, store=store, progress=progress, signals=signals)
         except (Exception, SystemExit) as error:
             if count == 1:
                 raise

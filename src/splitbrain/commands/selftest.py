@@ -8,18 +8,9 @@ from typing import TYPE_CHECKING
 import click
 import msgspec
 
-from splitbrain.commands.flags import (
-    JOBS,
-    JSON,
-    POSITIVE,
-    SHRINK,
-    STORE,
-)
+from splitbrain.commands.flags import JOBS, JSON, POSITIVE, SHRINK, STORE
 from splitbrain.commands.hunt import Screen
-from splitbrain.commands.output import (
-    leave,
-    size_text,
-)
+from splitbrain.commands.output import leave, size_text
 from splitbrain.contracts.settings import duration_words
 from splitbrain.results.text import plural
 

@@ -10,20 +10,8 @@ from typing import TYPE_CHECKING
 
 import click
 
-from splitbrain.commands.flags import (
-    JSON,
-    LOAD,
-    POSITIVE,
-    RUN,
-    STORE,
-)
-from splitbrain.commands.output import (
-    LiveLine,
-    leave,
-    print_finished,
-    run_row,
-    size_text,
-)
+from splitbrain.commands.flags import JSON, LOAD, POSITIVE, RUN, STORE
+from splitbrain.commands.output import LiveLine, leave, print_finished, run_row, size_text
 from splitbrain.results.text import plural
 
 if TYPE_CHECKING:

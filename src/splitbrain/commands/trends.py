@@ -8,10 +8,7 @@ from typing import TYPE_CHECKING
 import click
 import msgspec
 
-from splitbrain.commands.flags import (
-    JSON,
-    STORE,
-)
+from splitbrain.commands.flags import JSON, STORE
 from splitbrain.results.text import plural, visible
 
 if TYPE_CHECKING:

@@ -6,6 +6,7 @@ import json
 import os
 import sys
 import time
+from contextlib import closing
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -18,6 +19,7 @@ from splitbrain.commands.flags import NumberRange
 
 if TYPE_CHECKING:
     from rich.live import Live
+    from rich.table import Table
 
     from splitbrain.systems.minitikv.up.cluster import ClusterStatus, Served
 
@@ -126,7 +128,7 @@ def command(mode: str, stores: int, pds: str, pd: str, as_json: bool, **argument
     if spec is not None:
         from splitbrain.systems.minitikv.up.declared import Declared
 
-        _refuse_options_of_spec()
+        _reject_options_of_spec()
         if arguments["growth"] is not None and not dry_run:
             raise click.UsageError("--growth is simulated: give --dry-run, too")
         if dry_run:
@@ -141,7 +143,7 @@ def command(mode: str, stores: int, pds: str, pd: str, as_json: bool, **argument
     viewer = (
         _JsonViewer() if as_json else _TableViewer() if sys.stdout.isatty() else _LogViewer()
     )
-    with viewer:
+    with closing(viewer):
         bring_up(
             shape,
             viewer,
@@ -160,8 +162,8 @@ def command(mode: str, stores: int, pds: str, pd: str, as_json: bool, **argument
         )
 
 
-def _refuse_options_of_spec() -> None:
-    """Refuse options whose values belong in the spec file."""
+def _reject_options_of_spec() -> None:
+    """Reject options whose values belong in the spec file."""
     context = click.get_current_context()
     for name in ("stores", "pds", "pd"):
         if context.get_parameter_source(name) is ParameterSource.COMMANDLINE:
@@ -192,17 +194,14 @@ def _print_week(path: Path, growth: float, seed: int) -> None:
 class _JsonViewer:
     """Prints for programs: addresses as JSON, events on stderr."""
 
-    def __enter__(self) -> None:
-        """Nothing to open."""
-
-    def __exit__(self, *_exception: object) -> None:
-        """Nothing to close."""
+    def close(self) -> None:
+        """Do nothing: only the table has something to close."""
 
     def serves(self, served: Served) -> None:
         click.echo(json.dumps(msgspec.to_builtins(served)))
 
     def update(self, status: ClusterStatus) -> None:
-        """Prints nothing."""
+        """Print nothing."""
 
     def ended(self, node: str, reason: str) -> None:
         click.echo(f"{node} ended: {reason}", err=True)
@@ -244,7 +243,7 @@ class _TableViewer(_JsonViewer):
     def __init__(self) -> None:
         self._live: Live | None = None
 
-    def __exit__(self, *_exception: object) -> None:
+    def close(self) -> None:
         """Stop, and leave the last table on the screen."""
         if self._live is not None:
             self._live.stop()
@@ -258,12 +257,10 @@ class _TableViewer(_JsonViewer):
         self._live.start()
 
     def update(self, status: ClusterStatus) -> None:
-        """Redraw the table."""
         assert self._live is not None
         self._live.update(_status_table(status), refresh=True)
 
     def ended(self, node: str, reason: str) -> None:
-        """Print a line above the table."""
         self.stepped(f"{node} ended: {reason}")
 
     def stepped(self, line: str) -> None:
@@ -314,7 +311,7 @@ def _driver_text(status: ClusterStatus) -> str:
     return f"PD {status.driver}  {count}, last {time_of_day}"
 
 
-def _status_table(status: ClusterStatus) -> Any:
+def _status_table(status: ClusterStatus) -> Table:
     from rich.box import SIMPLE
     from rich.table import Table
 

@@ -1,19 +1,20 @@
 """Checks stored runs and histories of any origin, for ``splitbrain check`` and ``splitbrain.check``.
 
-A run is checked by its own checkers, and any other history by a model.  If the events allow several
-orders, each is checked, and the verdict is unknown unless they agree.
+A run is checked by its own checkers, and any other history by a model; see ``ambiguity``.
 """
 
 from __future__ import annotations
 
 import contextlib
+import math
 import os
 import time
 from collections import ChainMap
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import wraps
+from itertools import islice
 from pathlib import Path
-from typing import Any, Final, get_args
+from typing import Any, Final, TypeVar
 
 import msgspec
 
@@ -23,7 +24,7 @@ from splitbrain.checkers.isolation.appends import NoTransactions
 from splitbrain.checkers.isolation.levels import level_of, strongest, weaker
 from splitbrain.checkers.linearizable.checker import LinearizableChecker, file_checker
 from splitbrain.checkers.linearizable.model_contract import with_contract
-from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Result
+from splitbrain.checkers.verdict import UNKNOWN, Result
 from splitbrain.contracts.shared_options import ConsistencyOptions, RunOptions
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.env.nesting import decode_json, refuse_deep_nesting
@@ -38,7 +39,7 @@ from splitbrain.errors import (
 from splitbrain.history import formats
 from splitbrain.history.contradictions import Contradiction, find_contradictions
 from splitbrain.history.event_order import order_events
-from splitbrain.history.file_events import FileEvents, Order, OrderedEvents
+from splitbrain.history.file_events import FileEvents
 from splitbrain.history.formats import Recorded
 from splitbrain.history.history import History
 from splitbrain.history.independent import recognise_tuples, split_tuples
@@ -50,21 +51,22 @@ from splitbrain.results.runs import is_run, read_run, read_spec, with_overview, 
 from splitbrain.results.stored_result import complete_result, tried_faults_of, with_tried_faults
 from splitbrain.results.verdict_text import verdict_sentence
 from splitbrain.runner import catalog as catalogs
+from splitbrain.runner.ambiguity import TRANSACTIONS, Judgement, judge_recorded, make_judge
 from splitbrain.runner.catalog import Catalog, Parts, parts_of
-from splitbrain.runner.check_options import CheckOptions, TxnModel, parse_arguments
+from splitbrain.runner.check_options import CheckOptions, parse_arguments
 from splitbrain.runner.judge import (
-    applicable_options,
     enforced,
-    judge_history,
     judge_run,
-    make_checker,
     rare_garbage_collection,
 )
 
+T = TypeVar("T")
+
 _BUDGET_S: Final = 60.0
-_READS: Final = ("read", "get")
-_TRANSACTIONS: Final = get_args(TxnModel)
-"""Models that consider the order of each client's operations themselves."""
+_ALONE_S: Final = 1.0
+"""The CPU time after which ``map_paths`` starts worker processes."""
+_OPEN_FILE_PREFIXES: Final = ("/dev/fd/", "/dev/std", "/proc/")
+"""Paths that exist only in this process, such as the shell's ``<(command)``."""
 _RUN_CHECKERS: Final = {
     "linearizable": {"set"},
     "converge_seconds": {"counter", "everywhere", "convergence"},
@@ -171,6 +173,51 @@ def check_path(
         return check_directory(path, options, catalog, began)
 
 
+def map_paths(
+    function: Callable[[Path, float | None], T],
+    paths: Sequence[Path],
+    budget_mb: float,
+    began: float,
+) -> Iterator[T | HostError]:
+    """Yield ``function(path, began)`` for each path in order; ``began`` is None after the first.
+
+    This process works alone at first, because most checks take less than a second and starting a
+    process takes a fifth of a second.  The remaining paths then go to one worker process per core, as
+    far as memory allows.  If a worker exits, the result of its path is a ``HostError``.
+    """
+    in_this_process = any(str(path).startswith(_OPEN_FILE_PREFIXES) for path in paths)
+    alone_until_s = math.inf if in_this_process else time.process_time() + _ALONE_S
+    for index, path in enumerate(paths):
+        if index and time.process_time() > alone_until_s:
+            yield from _map_in_workers(function, paths[index:], budget_mb)
+            return
+        yield function(path, None if index else began)
+
+
+def _map_in_workers(
+    function: Callable[[Path, float | None], T], paths: Sequence[Path], budget_mb: float
+) -> Iterator[T | HostError]:
+    from splitbrain.runner.pool import WorkerExit, WorkerPool, jobs_here
+
+    pending_paths = iter(enumerate(paths))
+    results: dict[int, T | WorkerExit] = {}
+    with WorkerPool[int](min(len(paths), jobs_here(math.ceil(budget_mb) << 20))) as pool:
+        for next_index, next_path in enumerate(paths):
+            while True:
+                for index, path in islice(pending_paths, pool.free):
+                    pool.submit(index, function, path, None)
+                if next_index in results:
+                    break
+                results.update(pool.results())
+            result = results.pop(next_index)
+            if isinstance(result, WorkerExit):
+                yield HostError(
+                    f"{next_path}: the process that checked it has ended ({result.reason})"
+                )
+            else:
+                yield result
+
+
 def _budget(options: CheckOptions, began: float, seconds: float = _BUDGET_S) -> Budget:
     """What remains of the requested seconds (by default ``seconds``), and the memory limit."""
     limit_s = seconds if options.budget_seconds is None else options.budget_seconds
@@ -234,7 +281,7 @@ def _check_run(path: Path, options: CheckOptions, catalog: Catalog, began: float
     notes = run.notes
     if options.model is not None:
         try:
-            result = _make_judge(options.model, {}, options, catalog, budget)(run.history)
+            result = make_judge(options.model, {}, options, catalog, budget)(run.history)
         except BadOperation as error:
             raise _located(error, file, "jsonl", independent=False) from error
         notes = (*notes, *_result_notes(result, _file_model(options.model, catalog)))
@@ -410,7 +457,7 @@ def _check_events(events: Iterable[Op], options: CheckOptions, catalog: Catalog)
     except BudgetExhausted as spent:
         summary = f"undecided within the budget: allow more {spent}"
         result = Result(verdict=UNKNOWN, summary=summary, reason="budget")
-        judgement = _Judgement(result, recorded.history)
+        judgement = Judgement(result, recorded.history)
     return _conclude(_IN_MEMORY, recorded, judgement, options, catalog)
 
 
@@ -444,7 +491,7 @@ def _judge_file(
     options: CheckOptions,
     catalog: Catalog,
     budget: Budget,
-) -> _Judgement:
+) -> Judgement:
     """The verdict of the events that were read."""
     model = options.model or recorded.model
     if model is None:
@@ -460,18 +507,18 @@ def _judge_file(
     notes: tuple[str, ...] = ()
     if not _has_structured_values(model, catalog):
         with enforced(budget):
-            notes = find_contradictions(recorded.history, transactions=model in _TRANSACTIONS)
-    judgement = _judge_recorded(recorded, model, options, catalog, budget)
+            notes = find_contradictions(recorded.history, transactions=model in TRANSACTIONS)
+    judgement = judge_recorded(recorded, model, options, catalog, budget)
     result = judgement.result
     if recorded.format == formats.PLUME and "holds" in result.stats:
         result = _without_real_time_levels(result)
-    return _Judgement(result, judgement.history, (*notes, *judgement.notes))
+    return Judgement(result, judgement.history, (*notes, *judgement.notes))
 
 
 def _conclude(
     path: Path,
     recorded: Recorded,
-    judgement: _Judgement,
+    judgement: Judgement,
     options: CheckOptions,
     catalog: Catalog,
 ) -> Checked:
@@ -560,166 +607,3 @@ def _result_notes(result: Result, file_model: type[FileModel] | None) -> tuple[s
         return (*notes, "the last reads are missing no acknowledged write")
     writes = "write" if missing == 1 else "writes"
     return (*notes, f"the last reads are missing {missing:,} acknowledged {writes}")
-
-
-# --- events whose order or meaning is ambiguous -------------------------------------------------
-
-
-class _Judgement(msgspec.Struct, frozen=True):
-    """A verdict, and the history whose events it names."""
-
-    result: Result
-    history: History
-    notes: tuple[str, ...] = ()
-
-
-class _Judge(msgspec.Struct, frozen=True):
-    """Judges histories by a model, with the options ``given``."""
-
-    model: str
-    given: Mapping[str, Any]
-    catalog: Catalog
-    budget: Budget
-
-    def __call__(self, history: History) -> Result:
-        return judge_history(history, self.catalog, self.budget, model=self.model, **self.given)
-
-    def judge_instants(self, history: History) -> tuple[str, Any]:
-        """Whether some order of the events that have the same time makes the history valid."""
-        checker = make_checker(self.catalog, self.model, self.given)
-        if not isinstance(checker, LinearizableChecker):
-            return UNKNOWN, None
-        with enforced(self.budget, 1.0):
-            return checker.decide_instants(history, self.budget)
-
-
-def _make_judge(
-    model: str,
-    recorded: Mapping[str, Any],
-    options: CheckOptions,
-    catalog: Catalog,
-    budget: Budget,
-) -> _Judge:
-    """A judge for a model; ``recorded`` are the options that follow from the file's format."""
-    if options.level is not None and not applicable_options(catalog, model, {"level": None}):
-        raise RequestError(
-            f"--level is for transactions, and --model {model} has none; use --txn list-append or "
-            "--txn rw-register, or remove the option"
-        )
-    given = {**applicable_options(catalog, model, recorded), **options.model_options()}
-    return _Judge(model, given, catalog, budget)
-
-
-def _judge_recorded(
-    recorded: Recorded,
-    model: str,
-    options: CheckOptions,
-    catalog: Catalog,
-    budget: Budget,
-) -> _Judgement:
-    """The verdict of a file, with a note if it depends on the meaning of a read of nil."""
-    judge = _make_judge(model, recorded.options, options, catalog, budget)
-    judgement = _judge_all_orders(recorded.settled, judge)
-    assumes_wildcard = options.nil_reads is None and judge.given.get("nil_reads") == "wildcard"
-    is_vacuous = judgement.result.reason == "vacuous"
-    if not assumes_wildcard or not (judgement.result.verdict == VALID or is_vacuous):
-        return judgement
-    if not any(map(_reads_nil, recorded.history)):
-        return judgement
-    strict_judge = msgspec.structs.replace(judge, given={**judge.given, "nil_reads": "value"})
-    strict_result = _judge_all_orders(recorded.settled, strict_judge).result
-    verdict = judgement.result.verdict
-    if strict_result.verdict == verdict:
-        return judgement
-    strict_verdict = {VALID: "valid", INVALID: "INVALID"}.get(
-        strict_result.verdict, "not decided"
-    )
-    note = (
-        f'{verdict} as long as a read of nil means "not known", as in Knossos\'s histories; if it '
-        f'means "nothing there", it is {strict_verdict}: {strict_result.summary} (--nil-reads value '
-        "takes it so)"
-    )
-    result = msgspec.structs.replace(
-        judgement.result, assumed=(*judgement.result.assumed, note)
-    )
-    return msgspec.structs.replace(judgement, result=result, notes=(*judgement.notes, note))
-
-
-def _reads_nil(op: Op) -> bool:
-    """Whether a successful read, or a read in a successful transaction, returned nil."""
-    if op.type != "ok":
-        return False
-    if op.f == "txn" and isinstance(op.value, list):
-        return any(isinstance(micro, list) and micro[2:] == [None] for micro in op.value)
-    return op.value is None and op.f in _READS
-
-
-def _judge_all_orders(events: OrderedEvents, judge: _Judge) -> _Judgement:
-    """The verdict that is the same for all possible orders of the events; else unknown."""
-    judgement = _judge_order(events.orders[0], judge)
-    verdict = judgement.result.verdict
-    if verdict == UNKNOWN:
-        return judgement
-    for order in events.orders[1:]:
-        other_result = _judge_order(order, judge).result
-        if other_result.verdict == UNKNOWN:
-            note = f"{_order_conflict(events, verdict, 'not decided')}: {other_result.summary}"
-            return msgspec.structs.replace(judgement, notes=(note,))
-        if other_result.verdict != verdict:
-            return _undecided(judgement, _order_conflict(events, verdict, other_result.verdict))
-    if verdict == INVALID and events.untimed is not None:
-        judgement = _judge_order(events.untimed, judge)
-        if judgement.result.verdict != INVALID:
-            return _undecided(
-                judgement,
-                f"{events.clocks_set_back}, and the history is invalid only by that client's times",
-            )
-    return judgement
-
-
-def _order_conflict(events: OrderedEvents, verdict: str, other_verdict: str) -> str:
-    if events.clocks_set_back:
-        return (
-            f"{events.clocks_set_back}: if it was right until then, the history is {verdict}, if from "
-            f"then on, {other_verdict}"
-        )
-    return (
-        f"in the order of its indexes the history is {verdict}, in that of its times {other_verdict}; "
-        "leave out of the file whichever is not to be trusted"
-    )
-
-
-def _judge_order(order: Order, judge: _Judge) -> _Judgement:
-    """The verdict of one order; events of the same time may have happened in any order."""
-    if order.overlapping is None:
-        return _Judgement(judge(order.history), order.history)
-    if judge.model not in _TRANSACTIONS:
-        result = judge(order.history)
-        if result.verdict != INVALID:
-            return _Judgement(result, order.history)
-    history = order.overlapping()
-    judgement = _Judgement(judge(history), history)
-    if judge.model in _TRANSACTIONS or judgement.result.verdict != VALID:
-        return judgement
-    verdict, key = judge.judge_instants(history)
-    if verdict == VALID:
-        return judgement
-    if verdict == INVALID:
-        history = order.history.by_key()[key]
-        return _Judgement(judge(history), order.history)
-    return _undecided(
-        judgement,
-        "the history is valid or not by the order of events that have the same time; record finer "
-        f"times, or give each event an index: {result.summary}",
-    )
-
-
-def _undecided(judgement: _Judgement, reason: str) -> _Judgement:
-    result = Result(
-        verdict=UNKNOWN,
-        reason="order",
-        summary=reason,
-        assumed=judgement.result.assumed,
-        anomalies=(),
-    )
-    return msgspec.structs.replace(judgement, result=result)

@@ -1,4 +1,4 @@
-"""``splitbrain doctor``: what this machine can do, and what is missing for the rest."""
+"""Finds out which systems, substrates and faults this machine supports, for ``splitbrain doctor``."""
 
 from __future__ import annotations
 

@@ -12,7 +12,8 @@ from typing import Any
 import pytest
 
 from splitbrain.runner.catalog import builtin
-from splitbrain.runner.check import CheckOptions, check_path
+from splitbrain.runner.check import check_path
+from splitbrain.runner.check_options import CheckOptions
 
 Event = dict[str, Any]
 
