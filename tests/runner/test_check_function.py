@@ -13,10 +13,9 @@ import msgspec
 import pytest
 from click.testing import CliRunner
 
-from splitbrain import History, Op, SequentialObject
+from splitbrain import History, Op, SequentialObject, check
 from splitbrain.cli import main
 from splitbrain.errors import HarnessError, RequestError
-from splitbrain.runner.check import check
 
 
 def calls(*rows: tuple[str, Any, Any]) -> list[Op]:
@@ -187,3 +186,10 @@ def test_malformed_requests_are_rejected(
 ) -> None:
     with pytest.raises(RequestError, match=message):
         check(source, **{"model": "register", **arguments})
+
+
+def test_the_example_in_the_docs_runs() -> None:
+    page = (Path(__file__).parents[2] / "docs" / "checking.md").read_text()
+    section = page.partition("## Checking from Python")[2]
+    exec(re.findall(r"```python\n(.*?)```", section, flags=re.DOTALL)[0], {})
+    assert Path("report.html").exists()
