@@ -93,7 +93,7 @@ def test_unknown_names_are_refused_with_the_nearest(arguments: str, message: str
         ("--option check-seconds=long", "option check-seconds=long: a number"),
         ("--option ops-per-key-min=300", "the first must not be larger"),
         ("--option snapshot-every=many", "snapshot-every"),
-        ("--option entries-per-append=0", "entries_per_append 0 must be at least 1"),
+        ("--option entries-per-append=0", "entries-per-append=0: a whole number of at least 1"),
         ("--on local --option proxies=maybe", "proxies=maybe: one of true, false"),
         ("--on local --option keep-data=7", "keep-data=7: one of true, false"),
         ("--on local --option cut-mode=soft", "cut-mode=soft: one of mixed, hold, reset"),

@@ -116,7 +116,7 @@ def test_what_cannot_be_is_refused() -> None:
     resolve("register", pd="beside", spares=1, nemesis=("add-store", "split", "pd-transfer"))
     with pytest.raises(RequestError, match="takes the last 3 of 3 nodes"):
         resolve(nodes=MEMBERS, pd="apart")
-    with pytest.raises(RequestError, match="'between' is neither beside nor apart"):
+    with pytest.raises(RequestError, match="pd=between: one of beside, apart is needed"):
         resolve(pd="between")
     with pytest.raises(RequestError, match="spares=5 must be a number below 5"):
         resolve(pd="apart", spares=5)

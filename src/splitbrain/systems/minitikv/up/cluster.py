@@ -222,9 +222,9 @@ def bring_up(
         raise Unsupported(
             f"up starts processes of this machine, not nodes on {on!r}; leave out --on"
         )
-    options = LocalOptions.named(
-        proxies=False, port_base=port_base, keep_data=directory is not None
-    )
+    options = LocalOptions.named(proxies=False, keep_data=directory is not None)
+    if port_base:
+        options |= LocalOptions.named(port_base=port_base)
     with Signals(own_process=True) as signals, contextlib.suppress(KeyboardInterrupt):
         label = f"splitbrain-up-{secrets.token_hex(8)}"
         with _open_directory(directory, shape, label, signals) as (directory_path, journal):
