@@ -20,8 +20,8 @@ from splitbrain.nemesis.admin_actions import AdminActionFamily
 from splitbrain.nemesis.base import Act, Outcome
 from splitbrain.nemesis.bundled import MERGE, NEW_MEMBERS, SPLIT, Description
 from splitbrain.nemesis.cluster_view import Region
-from splitbrain.nemesis.faults.regions import are_neighbours, key_between
 from splitbrain.nemesis.needs import Needs
+from splitbrain.systems.minitikv.faults.regions import are_neighbours, key_between
 
 _ROUNDS, _ROUND_T = 6, 0.5
 _WEIGHTS: Mapping[bool, Mapping[str, float]] = {
