@@ -18,10 +18,10 @@ from splitbrain.errors import Definite, Unsupported
 from splitbrain.nemesis import cluster_view
 from splitbrain.nemesis.admin_actions import AdminActionFamily
 from splitbrain.nemesis.bundled import descriptions, families
-from splitbrain.nemesis.faults.stores import StoreFamily
 from splitbrain.nemesis.packages import make_packages
 from splitbrain.runner import catalog
 from splitbrain.systems.minitikv.faults.regions import key_between
+from splitbrain.systems.minitikv.faults.stores import StoreFamily
 
 from .conftest import NODES, Deaf, Stand, effects, on
 
