@@ -9,6 +9,7 @@ from typing import Any
 
 import msgspec
 import pytest
+from splitbrain.systems.minitikv.faults.failpoint import FailPointFamily
 
 from splitbrain.campaigns.drill.matrix import Catalogs
 from splitbrain.campaigns.hunt import tasks
@@ -33,7 +34,6 @@ from splitbrain.commands.hunt import Screen
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.env.signals import Signals
 from splitbrain.errors import RequestError
-from splitbrain.nemesis.faults.failpoint import FailPointFamily
 from splitbrain.results.hunts import Cause, Finding, Shrunk
 from splitbrain.runner.result import RunResult
 from splitbrain.runner.run import Abandoned, BrokenRun
