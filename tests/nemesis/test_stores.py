@@ -7,9 +7,9 @@ import pytest
 
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import RequestError, Unsupported
-from splitbrain.nemesis import cluster_view
 from splitbrain.nemesis.packages import make_packages
 from splitbrain.runner import catalog
+from splitbrain.systems.minitikv.faults import cluster_view
 from splitbrain.systems.minitikv.node_roles import MEMBERS
 
 from .conftest import Deaf, Stand, effects, on

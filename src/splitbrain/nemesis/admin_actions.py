@@ -11,11 +11,11 @@ import msgspec
 
 from splitbrain.contracts.fault import Proof
 from splitbrain.env.random import Stream
-from splitbrain.nemesis import cluster_view
 from splitbrain.nemesis.base import Act, Draft, Outcome
 from splitbrain.nemesis.bundled import BundledFamily
-from splitbrain.nemesis.cluster_view import Region
 from splitbrain.nemesis.ledger import HOLDS, Harm
+from splitbrain.systems.minitikv.faults import cluster_view
+from splitbrain.systems.minitikv.faults.cluster_view import Region
 
 _POLLS, _STORM_POLLS = 20, 4
 _ROUND_T = 2.0

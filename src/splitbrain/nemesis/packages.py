@@ -38,7 +38,6 @@ from splitbrain.nemesis.base import (
 )
 from splitbrain.nemesis.bundled import BundledFamily, families
 from splitbrain.nemesis.checked import CheckedFamily, check_family, describe_family
-from splitbrain.nemesis.cluster_view import resolve_cluster_roles
 from splitbrain.nemesis.custom import CustomFault
 from splitbrain.nemesis.follow_leader import retarget
 from splitbrain.nemesis.ledger import Ledger
@@ -51,6 +50,7 @@ from splitbrain.nemesis.rotation import (
     rotation,
 )
 from splitbrain.nemesis.waves import waves
+from splitbrain.systems.minitikv.faults.cluster_view import resolve_cluster_roles
 
 
 class FaultNemesis:

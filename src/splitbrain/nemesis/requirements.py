@@ -12,11 +12,11 @@ from splitbrain.contracts.testbed import Substrate
 from splitbrain.errors import UnknownName, Unsupported
 from splitbrain.nemesis.base import LEAST_NODES
 from splitbrain.nemesis.bundled import descriptions
-from splitbrain.nemesis.cluster_view import PD_NAMES
 from splitbrain.nemesis.faults.partition import FOUR_NODE_SHAPES, ONE_WAY_SHAPES
 from splitbrain.nemesis.moments import can_strike, moments, names_of
 from splitbrain.nemesis.needs import no_driver
 from splitbrain.nemesis.rotation import MomentOptions
+from splitbrain.systems.minitikv.faults.cluster_view import PD_NAMES
 
 
 def refuse_missing(

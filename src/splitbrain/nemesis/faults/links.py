@@ -21,7 +21,6 @@ from splitbrain.contracts.fault import Cut, Fault, Proof, Shape
 from splitbrain.contracts.testbed import LinkCount
 from splitbrain.contracts.topology import distance_ms
 from splitbrain.env.random import Stream
-from splitbrain.nemesis import cluster_view
 from splitbrain.nemesis.base import (
     UNDIALLED,
     Act,
@@ -32,6 +31,7 @@ from splitbrain.nemesis.base import (
 )
 from splitbrain.nemesis.bundled import BundledFamily, Description
 from splitbrain.nemesis.ledger import HOLDS, Entry, Harm
+from splitbrain.systems.minitikv.faults import cluster_view
 
 _TIMED_FAULTS = ("delay", "rate")
 _EXPECTED_MIN = 20

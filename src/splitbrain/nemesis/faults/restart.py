@@ -6,9 +6,9 @@ import asyncio
 
 from splitbrain.contracts.fault import Proof
 from splitbrain.env.random import Stream
-from splitbrain.nemesis import cluster_view
 from splitbrain.nemesis.base import Act, Draft, Outcome, resolve_targets
 from splitbrain.nemesis.bundled import BundledFamily, Description
+from splitbrain.systems.minitikv.faults import cluster_view
 
 _POLLS = 30
 _RECOVERY_T = 3.0

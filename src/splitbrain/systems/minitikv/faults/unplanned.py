@@ -15,12 +15,12 @@ from typing import Any
 from splitbrain.cluster.mvcc.codec import decode_key
 from splitbrain.contracts.fault import Proof
 from splitbrain.env.random import Stream
-from splitbrain.nemesis import cluster_view
 from splitbrain.nemesis.admin_actions import AdminActionFamily
 from splitbrain.nemesis.base import Act, Outcome
 from splitbrain.nemesis.bundled import MERGE, NEW_MEMBERS, SPLIT, Description
-from splitbrain.nemesis.cluster_view import Region
 from splitbrain.nemesis.needs import Needs
+from splitbrain.systems.minitikv.faults import cluster_view
+from splitbrain.systems.minitikv.faults.cluster_view import Region
 from splitbrain.systems.minitikv.faults.regions import are_neighbours, key_between
 
 _ROUNDS, _ROUND_T = 6, 0.5
