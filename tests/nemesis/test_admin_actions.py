@@ -15,11 +15,11 @@ from splitbrain.cluster.mvcc.codec import decode_key, encode_key
 from splitbrain.contracts.spec import ScheduledFault, TestSpec
 from splitbrain.contracts.workload import TxnOptions
 from splitbrain.errors import Definite, Unsupported
-from splitbrain.nemesis.admin_actions import AdminActionFamily
 from splitbrain.nemesis.bundled import descriptions, families
 from splitbrain.nemesis.packages import make_packages
 from splitbrain.runner import catalog
 from splitbrain.systems.minitikv.faults import cluster_view
+from splitbrain.systems.minitikv.faults.admin_actions import AdminActionFamily
 from splitbrain.systems.minitikv.faults.regions import key_between
 from splitbrain.systems.minitikv.faults.stores import StoreFamily
 

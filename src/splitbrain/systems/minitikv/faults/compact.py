@@ -7,11 +7,11 @@ from functools import partial
 from typing import Any
 
 from splitbrain.env.random import Stream
-from splitbrain.nemesis.admin_actions import AdminActionFamily
 from splitbrain.nemesis.base import Act, Draft, Outcome, resolve_targets
 from splitbrain.nemesis.bundled import Description
 from splitbrain.nemesis.needs import Needs
 from splitbrain.systems.minitikv.faults import cluster_view
+from splitbrain.systems.minitikv.faults.admin_actions import AdminActionFamily
 
 
 class CompactFamily(AdminActionFamily):

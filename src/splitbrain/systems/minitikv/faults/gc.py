@@ -14,11 +14,11 @@ from typing import Any
 from splitbrain.contracts.fault import Proof
 from splitbrain.env.random import Stream
 from splitbrain.errors import Definite
-from splitbrain.nemesis.admin_actions import AdminActionFamily
 from splitbrain.nemesis.base import Act, Draft, Outcome
 from splitbrain.nemesis.bundled import Description
 from splitbrain.nemesis.needs import Needs
 from splitbrain.systems.minitikv.faults import cluster_view
+from splitbrain.systems.minitikv.faults.admin_actions import AdminActionFamily
 
 _TRIES = 5
 """Attempts, two election timeouts apart: at first no version may be old enough."""

@@ -12,11 +12,11 @@ from collections.abc import Mapping
 from functools import partial
 
 from splitbrain.env.random import Stream
-from splitbrain.nemesis.admin_actions import AdminActionFamily
 from splitbrain.nemesis.base import Act, Draft, Outcome, gather_in_order
 from splitbrain.nemesis.bundled import HAND_OVER, Description
 from splitbrain.nemesis.needs import Needs
 from splitbrain.systems.minitikv.faults import cluster_view
+from splitbrain.systems.minitikv.faults.admin_actions import AdminActionFamily
 from splitbrain.systems.minitikv.faults.cluster_view import Region
 
 

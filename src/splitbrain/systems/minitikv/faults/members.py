@@ -13,11 +13,11 @@ from typing import Any
 
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.env.random import Stream
-from splitbrain.nemesis.admin_actions import AdminActionFamily
 from splitbrain.nemesis.base import Act, Outcome
 from splitbrain.nemesis.bundled import NEW_MEMBERS, Description
 from splitbrain.nemesis.needs import Needs
 from splitbrain.systems.minitikv.faults import cluster_view
+from splitbrain.systems.minitikv.faults.admin_actions import AdminActionFamily
 
 _FIRST_ID = 1001
 """The first id of new peers, larger than those with which the cluster starts."""

@@ -14,11 +14,11 @@ from splitbrain.cluster.mvcc.codec import decode_key, encode_key
 from splitbrain.contracts.fault import Proof
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.env.random import Stream
-from splitbrain.nemesis.admin_actions import AdminActionFamily
 from splitbrain.nemesis.base import Act, Outcome
 from splitbrain.nemesis.bundled import MERGE, NEW_MEMBERS, SPLIT, Description
 from splitbrain.nemesis.needs import Needs, fills_all_stores
 from splitbrain.systems.minitikv.faults import cluster_view
+from splitbrain.systems.minitikv.faults.admin_actions import AdminActionFamily
 from splitbrain.systems.minitikv.faults.cluster_view import Region
 
 _WRITTEN_KEY_SHARE = 0.5

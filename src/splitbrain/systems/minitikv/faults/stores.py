@@ -24,12 +24,12 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.test import World
 from splitbrain.contracts.topology import site_of
 from splitbrain.env.random import Stream
-from splitbrain.nemesis.admin_actions import AdminActionFamily
 from splitbrain.nemesis.base import Act, Outcome
 from splitbrain.nemesis.bundled import NEW_MEMBERS, Description
 from splitbrain.nemesis.ledger import Harm, Ledger
 from splitbrain.nemesis.needs import Needs, fills_all_stores
 from splitbrain.systems.minitikv.faults import cluster_view
+from splitbrain.systems.minitikv.faults.admin_actions import AdminActionFamily
 from splitbrain.systems.minitikv.reconcile.loop import Reconciler
 from splitbrain.systems.minitikv.reconcile.plan import SETTLED
 from splitbrain.systems.minitikv.reconcile.spec import ClusterSpec, Recovery

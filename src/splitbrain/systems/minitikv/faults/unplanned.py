@@ -15,11 +15,11 @@ from typing import Any
 from splitbrain.cluster.mvcc.codec import decode_key
 from splitbrain.contracts.fault import Proof
 from splitbrain.env.random import Stream
-from splitbrain.nemesis.admin_actions import AdminActionFamily
 from splitbrain.nemesis.base import Act, Outcome
 from splitbrain.nemesis.bundled import MERGE, NEW_MEMBERS, SPLIT, Description
 from splitbrain.nemesis.needs import Needs
 from splitbrain.systems.minitikv.faults import cluster_view
+from splitbrain.systems.minitikv.faults.admin_actions import AdminActionFamily
 from splitbrain.systems.minitikv.faults.cluster_view import Region
 from splitbrain.systems.minitikv.faults.regions import are_neighbours, key_between
 
