@@ -17,8 +17,7 @@ from splitbrain.contracts.spec import ScheduledFault, TestSpec
 from splitbrain.env.random import Random
 from splitbrain.history.history import History
 from splitbrain.history.op import Op
-from splitbrain.nemesis.rotation import Overrides
-from splitbrain.nemesis.waves import WAVE_SIZE, waves
+from splitbrain.nemesis.rotation import WAVE_SIZE, Overrides, waves
 from splitbrain.runner import catalog as catalogs
 from splitbrain.runner.draws import with_draws
 from splitbrain.runner.specify import make_spec

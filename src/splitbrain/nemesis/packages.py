@@ -48,8 +48,8 @@ from splitbrain.nemesis.rotation import (
     NoOperations,
     Overrides,
     rotation,
+    waves,
 )
-from splitbrain.nemesis.waves import waves
 from splitbrain.systems.minitikv.faults.cluster_view import resolve_cluster_roles
 
 
