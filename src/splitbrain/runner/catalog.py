@@ -256,9 +256,9 @@ def resolve(spec: TestSpec, catalog: Catalog) -> Test:
         Unsupported: a workload whose vocabulary the system does not offer, or a fault that the
             substrate cannot inject, or that the testbed is too small for.
     """
-    from splitbrain.nemesis import requirements
     from splitbrain.nemesis.faults.clock import beyond_size
     from splitbrain.nemesis.packages import make_packages
+    from splitbrain.runner import faults as requirements
     from splitbrain.systems.program import refuse_missing_methods
 
     check_numbers(spec)
@@ -494,7 +494,7 @@ def _check_topology(spec: TestSpec) -> None:
 
 
 def _wanted_kinds(spec: TestSpec, catalog: Catalog) -> frozenset[Fault]:
-    from splitbrain.nemesis import requirements
+    from splitbrain.runner import faults as requirements
 
     kinds: set[Fault] = set()
     for name in spec.nemesis:

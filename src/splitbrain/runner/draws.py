@@ -18,7 +18,6 @@ from splitbrain.contracts.system import Choices, System
 from splitbrain.env.random import Random
 from splitbrain.errors import Unsupported
 from splitbrain.nemesis import described
-from splitbrain.nemesis.requirements import refuse_missing
 from splitbrain.nemesis.rotation import OVERLAPPING
 from splitbrain.runner.catalog import (
     Catalog,
@@ -27,6 +26,7 @@ from splitbrain.runner.catalog import (
     make_workload,
     nodes_for_clients,
 )
+from splitbrain.runner.faults import refuse_missing
 from splitbrain.substrates.local.testbed import LocalOptions
 
 _SAMPLE_SIZE = 2
