@@ -15,7 +15,7 @@ from splitbrain.campaigns.drill.matrix import Catalogs, read_drill
 from splitbrain.errors import Unsupported
 from splitbrain.history.op import Op
 from splitbrain.nemesis.base import ROLES
-from splitbrain.nemesis.follow_leader import exchange_names
+from splitbrain.nemesis.targets import exchange_names
 from splitbrain.results.runs import read_run
 from splitbrain.runner.request import run_trial
 

@@ -31,7 +31,8 @@ def schedulable() -> Mapping[str, Description]:
 
 def options() -> Mapping[str, Option]:
     """The options of the nemesis and its faults."""
-    from splitbrain.nemesis import follow_leader, moments, rotation
+    from splitbrain.nemesis import moments, rotation
+    from splitbrain.nemesis import targets as follow_leader
     from splitbrain.nemesis.bundled import bundled_options
 
     return {**rotation.OPTIONS, **bundled_options(), **follow_leader.OPTIONS, **moments.OPTIONS}

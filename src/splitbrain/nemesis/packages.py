@@ -39,7 +39,6 @@ from splitbrain.nemesis.base import (
 from splitbrain.nemesis.bundled import BundledFamily, families
 from splitbrain.nemesis.checked import CheckedFamily, check_family, describe_family
 from splitbrain.nemesis.custom import CustomFault
-from splitbrain.nemesis.follow_leader import retarget
 from splitbrain.nemesis.ledger import Ledger
 from splitbrain.nemesis.moments import WaitingFaults, missed_outcome
 from splitbrain.nemesis.rotation import (
@@ -50,6 +49,7 @@ from splitbrain.nemesis.rotation import (
     rotation,
     waves,
 )
+from splitbrain.nemesis.targets import retarget
 from splitbrain.systems.minitikv.faults.cluster_view import resolve_cluster_roles
 
 
