@@ -11,17 +11,17 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from splitbrain.contracts.fault import Proof
-from splitbrain.env.random import Random
-from splitbrain.errors import HarnessError
-from splitbrain.nemesis import described, schedulable
-from splitbrain.nemesis.base import Act
-from splitbrain.nemesis.checked import (
+from splitbrain._compat.faults import (
     CheckedFamily,
     check_family,
     draft_problems,
     outcome_problems,
 )
+from splitbrain.contracts.fault import Proof
+from splitbrain.env.random import Random
+from splitbrain.errors import HarnessError
+from splitbrain.nemesis import described, schedulable
+from splitbrain.nemesis.base import Act
 from splitbrain.nemesis.packages import make_packages
 from splitbrain.runner.plugins import load_module
 

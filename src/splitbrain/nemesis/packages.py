@@ -18,6 +18,7 @@ from typing import Any, Literal
 
 import msgspec
 
+from splitbrain._compat.faults import CheckedFamily, check_family, describe_family
 from splitbrain.checkers.bands import ONE_SHOT
 from splitbrain.contracts.generator import PENDING, Context, Emit, Generator, Pending
 from splitbrain.contracts.nemesis import FaultPackage
@@ -37,7 +38,6 @@ from splitbrain.nemesis.base import (
     unpack,
 )
 from splitbrain.nemesis.bundled import BundledFamily, families
-from splitbrain.nemesis.checked import CheckedFamily, check_family, describe_family
 from splitbrain.nemesis.custom import CustomFault
 from splitbrain.nemesis.ledger import Ledger
 from splitbrain.nemesis.moments import WaitingFaults, missed_outcome
