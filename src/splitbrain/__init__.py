@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from splitbrain.checkers.linearizable.checker import LinearizableChecker
     from splitbrain.checkers.linearizable.sequential_object import ANY, SequentialObject
     from splitbrain.checkers.verdict import Anomaly, Checker, Result
-    from splitbrain.contracts.fault import Fault, Limit, Proof, Shape
+    from splitbrain.contracts.fault import Fault, Injection, Limit, Proof, Shape
     from splitbrain.contracts.option import Options, option
     from splitbrain.contracts.spec import TestSpec
     from splitbrain.contracts.system import System
@@ -36,6 +36,7 @@ if TYPE_CHECKING:
     )
     from splitbrain.history.history import History
     from splitbrain.history.op import Op
+    from splitbrain.nemesis.base import FaultInjector
     from splitbrain.nemesis.custom import fault
     from splitbrain.nemesis.ledger import Harm
     from splitbrain.runner.catalog import bundled
@@ -64,9 +65,11 @@ __all__ = [
     "Dialect",
     "EndpointSystem",
     "Fault",
+    "FaultInjector",
     "Harm",
     "HarnessError",
     "History",
+    "Injection",
     "KvClient",
     "Limit",
     "LinearizableChecker",
@@ -113,9 +116,11 @@ _HOMES = {
     "Dialect": "splitbrain.systems.sql.table",
     "EndpointSystem": "splitbrain.systems.endpoint_system",
     "Fault": "splitbrain.contracts.fault",
+    "FaultInjector": "splitbrain.nemesis.base",
     "Harm": "splitbrain.nemesis.ledger",
     "HarnessError": "splitbrain.errors",
     "History": "splitbrain.history.history",
+    "Injection": "splitbrain.contracts.fault",
     "KvClient": "splitbrain.workloads.clients",
     "Limit": "splitbrain.contracts.fault",
     "LinearizableChecker": "splitbrain.checkers.linearizable.checker",

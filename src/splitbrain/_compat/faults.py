@@ -1,28 +1,512 @@
-"""Checks everything that a plug-in family of faults returns, and reports all problems at once.
+"""The first interface for faults: a *family* that draws ``Draft``s and carries out ``Act``s.
 
-Without this a wrong result would fail much later: in the schedule, in the history, or in a report
-without faults.  ``check_family`` wraps a family and checks each result of ``draft``, ``start``,
-``stop`` and ``heal``, so that the error names the plug-in's class and file:
-
-    family Rotten (my_fault.py:9) broke its contract in start: targets should be a list of names, was
-    'n1'; proof {'target': 'n1', 'effective': 'yes'}: Expected `bool | null`, got `str` ...; asked
-    start-rot {'id': 'rot-1', 'targets': ('one',), 'parameters': {}}, answered ('n1', {}, [...])
-
-Only plug-ins are checked; splitbrain's own families are type-checked.
+``group_of_family`` turns a plugin's family into a ``FaultInjector``.  ``_BuiltinFamily`` does the
+reverse, for programs that use the released classes of the built-in faults.
 """
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Iterable, Iterator, Mapping, Sequence
-from typing import Any
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+from types import MappingProxyType, SimpleNamespace
+from typing import Any, ClassVar, Protocol
 
-from splitbrain.contracts.fault import Fault
-from splitbrain.env.random import Stream
+import msgspec
+
+from splitbrain.contracts.discovery import Table
+from splitbrain.contracts.fault import Fault, Injection, Proof
+from splitbrain.contracts.generator import Generator
+from splitbrain.contracts.nemesis import FaultPackage
+from splitbrain.contracts.option import Option
+from splitbrain.contracts.test import World
+from splitbrain.env.random import Random, Stream
 from splitbrain.errors import HarnessError, whose
-from splitbrain.harness.validate import check_awaitable, proof_problems, short_repr
-from splitbrain.history.op import unwritable
-from splitbrain.nemesis.base import ROLES, Act, Draft, Family, Outcome
-from splitbrain.nemesis.custom import CustomFamily
+from splitbrain.harness.validate import check_awaitable, short_repr
+from splitbrain.history.op import Op
+from splitbrain.nemesis import rotation as schedules
+from splitbrain.nemesis import targets as roles
+from splitbrain.nemesis.base import (
+    ROLES,
+    Act,
+    Draft,
+    Family,
+    FaultContext,
+    FaultInjector,
+    FaultSet,
+    Outcome,
+    down,
+)
+from splitbrain.nemesis.checked import proofs_problems, value_problems
+from splitbrain.nemesis.custom import Action, Observe, fault
+from splitbrain.nemesis.faults import ALL, partition
+from splitbrain.nemesis.ledger import Harm, Ledger
+from splitbrain.nemesis.packages import completion_of, fault_packages, injection_of
+from splitbrain.nemesis.rotation import (
+    MomentOptions,
+    NoOperations,
+    Overrides,
+    PlannedFault,
+    Rotation,
+)
+from splitbrain.runner.faults import bundled_faults, faults_of
+
+_PD_ROLES = ("pd-leader", "pd", "pds")
+_PD_SHAPES = ("isolate-pd-leader", "isolate-pds")
+
+PD_WORDS = frozenset({*_PD_ROLES, *_PD_SHAPES})
+ROLES = (*roles.ROLES[:-1], *_PD_ROLES, roles.ROLES[-1])
+SHAPES = {**partition.SHAPES, **dict.fromkeys(_PD_SHAPES, partition.isolate_leader)}
+
+
+class Draft(msgspec.Struct, frozen=True, kw_only=True):
+    """A planned fault.  ``lasting`` is False if it has no stop."""
+
+    fault: str
+    targets: tuple[str, ...] = ()
+    parameters: Mapping[str, Any] = {}
+    lasting: bool = True
+    aimed: bool = False
+
+
+class Act(msgspec.Struct, frozen=True, kw_only=True):
+    """The start or the stop of a fault."""
+
+    id: str
+    fault: str
+    start: bool
+    targets: tuple[str, ...]
+    parameters: Mapping[str, Any]
+
+
+Outcome = tuple[tuple[str, ...], Mapping[str, Any], Sequence[Proof]]
+"""Resolved targets, resolved parameters, proofs."""
+
+
+class Family(Protocol):
+    """Faults on one running system.  The optional frozenset ``one_shot`` names those without a stop."""
+
+    faults: frozenset[str]
+
+    def kinds(self, name: str) -> frozenset[Fault]: ...
+
+    def draft(self, name: str, stream: Stream) -> Draft: ...
+
+    async def start(self, act: Act) -> Outcome: ...
+
+    async def stop(self, act: Act) -> Outcome: ...
+
+    async def heal(self) -> Outcome: ...
+
+
+MakeFamily = Callable[[World], Family]
+
+
+def _injection(act: Act) -> Injection:
+    return Injection(act.fault, act.targets, dict(act.parameters), id=act.id)
+
+
+def _act(injection: Injection, *, start: bool) -> Act:
+    return Act(
+        id=injection.id,
+        fault=injection.fault,
+        start=start,
+        targets=injection.targets,
+        parameters=injection.parameters,
+    )
+
+
+def unpack(op: Op) -> Act:
+    return _act(injection_of(op), start=op.f.startswith("start-"))
+
+
+def completion(op: Op, act: Act, outcome: Outcome) -> Op:
+    targets, parameters, proofs = outcome
+    return completion_of(op, Injection(act.fault, targets, dict(parameters), id=act.id), proofs)
+
+
+def resolve_targets(
+    world: World, act: Act, primaries: Sequence[str], *, exclude: Iterable[str] = ()
+) -> tuple[str, ...]:
+    """The roles of the placement driver stand for no node here; ``aim`` resolves them."""
+    injection = _injection(act)
+    injection.targets = tuple(t for t in act.targets if t not in _PD_ROLES) or act.targets
+    return roles.resolve_roles(world, injection, primaries, exclude=exclude)
+
+
+async def aim(world: World, act: Act) -> Act:
+    """The act with the roles that depend on the status of the nodes replaced by nodes."""
+    injection, system = _injection(act), bundled_faults("minitikv").system
+    await (
+        system.resolve(world, injection)
+        if act.start
+        else roles.SystemFaults.resolve(system, world, injection)
+    )
+    return _act(injection, start=act.start)
+
+
+def mask(
+    world: World,
+    target: str,
+    nodes: Iterable[str],
+    effective: bool | None,
+    observed: str = "",
+    ledger: Ledger | None = None,
+    *,
+    seen: str = "",
+) -> Proof:
+    """A proof, which is masked if another fault keeps one of ``nodes`` dead or paused."""
+    for node in nodes:
+        if cause := down(world, node, ledger):
+            return Proof(target=target, masked=cause, observed=f"{node} was held by {cause}")
+    return Proof(target=target, effective=effective, observed=observed or seen)
+
+
+# --- a plugin's family as injectors ---------------------------------------------------------------
+
+
+def group_of_family(name: str, make: Any) -> type[FaultInjector]:
+    """The group for a factory of a family, with a member for each of its faults."""
+    if isinstance(make, OwnFault):
+        return fault(make.name, make.hurt, make.mend, make.seen)
+    key, promised_faults = name, make.faults
+
+    def make_family(context: FaultContext) -> CheckedFamily:
+        world = context.world
+        family = check_family(make(world), world.spec.nodes, promised_faults)
+        if key in world.spec.nemesis:
+            family.kinds(key)
+        return family
+
+    class Member(FaultInjector):
+        inner = staticmethod(make)
+
+        def __init__(self, context: FaultContext) -> None:
+            super().__init__(context)
+            self._family = context.instance(make_family)
+            self.one_shot = self.name in self._family.one_shot
+
+        async def start(self, injection: Injection) -> Sequence[Proof]:
+            return _update(injection, await self._family.start(_act(injection, start=True)))
+
+        async def stop(self, injection: Injection) -> Sequence[Proof]:
+            return _update(injection, await self._family.stop(_act(injection, start=False)))
+
+        async def heal(self) -> None:
+            if self.name == min(promised_faults):  # once for the whole family
+                await self._family.heal()
+
+    class Group(FaultInjector):
+        __doc__ = getattr(make, "func", make).__doc__
+        name = key
+        members = tuple(
+            type(each, (Member,), {"name": each}) for each in sorted(promised_faults)
+        )
+
+        def draw(self, stream: Stream) -> Injection:
+            draft = self.context.instance(make_family).draft(key, stream)
+            return Injection(draft.fault, draft.targets, dict(draft.parameters), draft.aimed)
+
+    return Group
+
+
+def _update(injection: Injection, outcome: Outcome) -> Sequence[Proof]:
+    injection.targets, injection.parameters = tuple(outcome[0]), dict(outcome[1])
+    return outcome[2]
+
+
+def make_packages(
+    world: World,
+    own: Mapping[str, MakeFamily] = MappingProxyType({}),
+    waiting: MomentOptions = MomentOptions(),  # noqa: B008 - frozen
+) -> Sequence[FaultPackage]:
+    """The package of all built-in faults and of these plugins."""
+    system: Any = SimpleNamespace(faults_of="minitikv")
+    return fault_packages(world, faults_of(world.spec, system, own), waiting)
+
+
+# --- the built-in faults as families --------------------------------------------------------------
+
+
+class Description(msgspec.Struct, frozen=True):
+    """One fault or group; the ``in_`` fields are positions from 1 in the lists of ``--nemesis all``."""
+
+    name: str
+    words: str
+    legend: str
+    members: tuple[str, ...]
+    kind: Fault | None
+    kinds: frozenset[Fault]
+    in_all: int
+    in_waves: int
+    in_sample: int
+    harm: Harm
+    once: bool
+    first_alone: bool
+    slowness: int
+    is_instant: bool
+    preferred_moments: tuple[str, ...]
+    caused_moments: tuple[str, ...]
+    required_parameters: tuple[str, ...]
+    needs: Any
+
+
+def _description(injector: type[FaultInjector]) -> Description:
+    name, system = injector.name, bundled_faults("minitikv").system
+    in_all, in_waves, in_sample = (
+        names.index(name) + 1 if name in names else 0
+        for names in (ALL, system.wave_faults, system.sampled_faults)
+    )
+    unchanged = (
+        *("name", "legend", "kinds", "harm", "first_alone", "slowness", "is_instant"),
+        *("preferred_moments", "caused_moments", "required_parameters"),
+    )
+    return Description(
+        **{field: getattr(injector, field) for field in unchanged},
+        words=injector.description,
+        members=tuple(member.name for member in injector.members),
+        kind=None if injector.kind == name else injector.kind,
+        in_all=in_all,
+        in_waves=in_waves,
+        in_sample=in_sample,
+        once=injector.one_shot,
+        needs=SimpleNamespace(
+            action=injector.admin_action,
+            transactions=getattr(injector, "needs_transactions", False),
+            driver=getattr(injector, "needs_pd", False),
+            stores=getattr(injector, "min_stores", 1),
+            data_files=injector.kind in (Fault.BIT_FLIP, Fault.TRUNCATE),
+        ),
+    )
+
+
+def described() -> Mapping[str, Description]:
+    return {name: _description(each) for name, each in bundled_faults().nemeses.items()}
+
+
+def schedulable() -> Mapping[str, Description]:
+    injectors = bundled_faults().injectors
+    names = (*(name for name in ALL if name in injectors), *sorted(injectors))
+    return {name: _description(injectors[name]) for name in names}
+
+
+def options() -> Mapping[str, Option]:
+    tables = Table[Option]("OPTIONS", "nemesis", "nemesis.faults").for_system("")
+    for name, kind, words in (
+        ("targets", "target", ROLES),
+        ("shapes", "partition shape", SHAPES),
+    ):
+        tables[name] = msgspec.structs.replace(tables[name], some_of=tuple(words), kind=kind)
+    return tables
+
+
+class _InjectorFamily:
+    """Presents injectors as a family."""
+
+    def __init__(self, context: FaultContext, classes: Iterable[type[FaultInjector]]) -> None:
+        self._context = context
+        self._classes = {each.name: each for each in classes}
+        self.faults = frozenset(
+            name for name, each in self._classes.items() if not each.members
+        )
+
+    def _injector(self, name: str) -> FaultInjector:
+        """A family with a single fault draws it under any name."""
+        return self._context.instance(
+            self._classes.get(name) or next(iter(self._classes.values()))
+        )
+
+    def kinds(self, name: str) -> frozenset[Fault]:
+        return self._injector(name).kinds & self._context.world.faults
+
+    def draft(self, name: str, stream: Stream) -> Draft:
+        drawn = self._injector(name).draw(stream)
+        return Draft(
+            fault=drawn.fault,
+            targets=drawn.targets,
+            parameters=drawn.parameters,
+            lasting=not self._classes[drawn.fault].one_shot,
+            aimed=drawn.aimed,
+        )
+
+    async def start(self, act: Act) -> Outcome:
+        injection = _injection(act)
+        proofs = await self._injector(act.fault).start(injection)
+        return injection.targets, injection.parameters, proofs
+
+    async def stop(self, act: Act) -> Outcome:
+        injection = _injection(act)
+        proofs = await self._injector(act.fault).stop(injection)
+        return injection.targets, injection.parameters, proofs
+
+    async def heal(self) -> Outcome:
+        for name in sorted(self.faults):
+            await self._injector(name).heal()
+        return (), {}, ()
+
+
+class _Described:
+    """The class attribute ``described``, computed on access so that minitikv is imported only then."""
+
+    def __get__(self, instance: object, owner: type[_BuiltinFamily]) -> tuple[Description, ...]:
+        return tuple(map(_description, owner._injector_classes()))
+
+
+class _BuiltinFamily(_InjectorFamily):
+    _names: ClassVar[str]
+    described = _Described()
+
+    def __init__(self, world: World, ledger: Ledger | None = None) -> None:
+        context = FaultContext(world, bundled_faults("minitikv").system, ledger)
+        super().__init__(context, self._injector_classes())
+
+    @classmethod
+    def _injector_classes(cls) -> list[type[FaultInjector]]:
+        bundled: FaultSet = bundled_faults("minitikv")
+        return [{**bundled.nemeses, **bundled.injectors}[name] for name in cls._names.split()]
+
+
+class AdminFamily(_BuiltinFamily):
+    _names = "admin"
+
+    def draft(self, name: str, stream: Stream) -> Draft:
+        parameters = {
+            "action": "transfer-leader",
+            "to": stream.choice(self._context.world.client_nodes),
+        }
+        return Draft(
+            fault="admin", targets=("leader",), parameters=parameters, lasting=False, aimed=True
+        )
+
+
+class ClientNetFamily(_BuiltinFamily):
+    _names = "client-net client-delay client-loss client-duplication"
+
+
+class ClientFamily(_BuiltinFamily):
+    _names = "client-pause client-drop"
+
+
+class ClockFamily(_BuiltinFamily):
+    _names = "clock clock-jump clock-strobe clock-drift"
+
+
+class CpuFamily(_BuiltinFamily):
+    _names = "cpu"
+
+
+class DiskFamily(_BuiltinFamily):
+    _names = "disk-slow disk-error disk-full"
+
+
+class FailPointFamily(_BuiltinFamily):
+    _names = "failpoint"
+
+
+class FleetFamily(_BuiltinFamily):
+    _names = "add-store remove-store replace-store resize"
+
+
+class GcFamily(_BuiltinFamily):
+    _names = "gc"
+
+
+class LeverFamily(_BuiltinFamily):
+    _names = "transfer shuffle-leaders evict-leader pd-transfer"
+
+
+class NetworkFamily(_BuiltinFamily):
+    _names = (
+        "network delay one-way-delay loss duplication reordering corruption stale-messages rate"
+    )
+
+
+class PartitionFamily(_BuiltinFamily):
+    _names = "partition"
+
+
+class ProcessFamily(_BuiltinFamily):
+    _names = "kill power pause oom"
+
+
+class RestartFamily(_BuiltinFamily):
+    _names = "restart"
+
+
+class OwnFault(msgspec.Struct, frozen=True):
+    """A fault of three functions; call it with a ``World`` to make its family."""
+
+    name: str
+    hurt: Action
+    mend: Action
+    seen: Observe
+
+    @property
+    def faults(self) -> frozenset[str]:
+        return frozenset({self.name})
+
+    def __call__(self, world: World, ledger: Ledger | None = None) -> OwnFamily:
+        return OwnFamily(world, self, ledger)
+
+
+class OwnFamily(_InjectorFamily):
+    def __init__(
+        self, world: World, definition: OwnFault, ledger: Ledger | None = None
+    ) -> None:
+        injector = fault(definition.name, definition.hurt, definition.mend, definition.seen)
+        super().__init__(FaultContext(world, roles.SystemFaults(), ledger), [injector])
+        self.definition = definition
+
+
+# --- the random schedule of families --------------------------------------------------------------
+
+
+class Plan(schedules.TurnPlan):
+    """Its faults have a ``Draft`` instead of an ``Injection``."""
+
+    def __init__(
+        self,
+        families: Mapping[str, Family],
+        interval_ns: int,
+        random: Random,
+        overrides: Overrides = Overrides(),  # noqa: B008 - frozen
+    ) -> None:
+        super().__init__(families, interval_ns, random, overrides)  # type: ignore[arg-type]
+        self._families = families
+
+    def _draw_from(self, package: str, stream: Stream) -> tuple[Any, Any]:
+        draft = self._families[package].draft(package, stream)
+        return draft, self._stand_in(draft)
+
+    def with_overrides(self, fault: PlannedFault, round_number: int) -> PlannedFault:
+        return self._with_overrides(fault, self._stand_in(fault.draft), round_number)
+
+    def _stand_in(self, draft: Any) -> Any:
+        """What the schedule reads from the injector of a draft."""
+        bundled = bundled_faults("minitikv")
+        injector = bundled.injectors.get(draft.fault, FaultInjector)
+        return SimpleNamespace(
+            context=bundled,
+            one_shot=not draft.lasting,
+            is_instant=injector.is_instant,
+            caused_moments=injector.caused_moments,
+            preferred_moments=injector.preferred_moments,
+        )
+
+
+def rotation(
+    families: Mapping[str, Family],
+    interval_ns: int,
+    now_ns: int,
+    random: Random,
+    *,
+    overrides: Overrides = Overrides(),  # noqa: B008 - frozen
+) -> Generator:
+    if not families:
+        return NoOperations()
+    plan = Plan(families, interval_ns, random, overrides)
+    return Rotation(plan=plan, due_ns=plan.first_ns(now_ns))
+
+
+# --- checks of what a family returns --------------------------------------------------------------
 
 _MEMBERS = ("faults", "kinds", "draft", "start", "stop", "heal")
 
@@ -51,7 +535,7 @@ def check_family(
 def describe_family(family: Any) -> str:
     """The family's class, or its ``hurt`` function, with file and line if it is a plug-in."""
     family = family.family if isinstance(family, CheckedFamily) else family
-    if isinstance(family, CustomFamily):
+    if isinstance(family, OwnFamily):
         return f"fault {family.definition.name!r} of {whose(family.definition.hurt)}"
     return whose(family)
 
@@ -186,13 +670,13 @@ def _draft_problems(
 ) -> Iterator[str]:
     if draft.fault not in faults:
         yield f"fault should be one of {_join_names(faults)}, was {draft.fault!r}"
-    yield from _names_problems(draft.targets)
+    yield from value_problems(draft.targets, {})
     if _are_names(draft.targets):
         unknown_targets = [target for target in draft.targets if target not in (*nodes, *ROLES)]
         if unknown_targets:
             names = ", ".join((*nodes, *ROLES))
             yield f"targets should be nodes or roles ({names}), not {', '.join(unknown_targets)}"
-    yield from _parameter_problems(draft.parameters)
+    yield from value_problems((), draft.parameters)
     for name in ("lasting", "aimed"):
         if not isinstance(getattr(draft, name), bool):
             yield f"{name} should be True or False, was {short_repr(getattr(draft, name))}"
@@ -220,41 +704,18 @@ def outcome_problems(outcome: Any, nodes: Sequence[str] = ()) -> tuple[str, ...]
 
 def _outcome_problems(outcome: Sequence[Any], nodes: Sequence[str]) -> Iterator[str]:
     targets, parameters, proofs = outcome
-    yield from _names_problems(targets)
+    yield from value_problems(targets, {})
     if _are_names(targets):
         roles = [target for target in targets if target in ROLES and target not in nodes]
         if roles:
             named = ", ".join(roles)
             yield f"targets should name the nodes that were hit, not the role {named}"
-    yield from _parameter_problems(parameters)
-    if not isinstance(proofs, tuple | list):
-        yield f"proofs should be a list, was {short_repr(proofs)}"
-        return
-    for proof in proofs:
-        yield from proof_problems(proof)
+    yield from value_problems((), parameters)
+    yield from proofs_problems(proofs)
 
 
 def _are_names(targets: Any) -> bool:
-    return isinstance(targets, tuple | list) and all(
-        isinstance(target, str) for target in targets
-    )
-
-
-def _names_problems(targets: Any) -> Iterator[str]:
-    if not _are_names(targets):
-        yield f"targets should be a list of names, was {short_repr(targets)}"
-
-
-def _parameter_problems(parameters: Any) -> Iterator[str]:
-    if not isinstance(parameters, Mapping):
-        yield f"parameters should be a mapping, was {short_repr(parameters)}"
-        return
-    invalid_names = [name for name in parameters if not isinstance(name, str)]
-    if invalid_names:
-        yield f"parameters should have names, not {', '.join(map(repr, invalid_names))}"
-    problem = unwritable("parameters", dict(parameters))
-    if problem is not None:
-        yield problem
+    return not any(value_problems(targets, {}))
 
 
 def _join_names(names: Iterable[str]) -> str:

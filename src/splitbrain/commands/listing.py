@@ -9,13 +9,13 @@ from typing import TYPE_CHECKING
 
 import click
 
-from splitbrain.commands.flags import (
-    JSON,
-    LOAD,
-)
+from splitbrain.commands.flags import JSON, LOAD
 from splitbrain.contracts.settings import SETTINGS
+from splitbrain.contracts.system import Bug, System
+from splitbrain.env.places import Place
 from splitbrain.errors import RequestError, UnknownName
 from splitbrain.results.text import plural
+from splitbrain.runner.catalog import Catalog
 
 if TYPE_CHECKING:
     from splitbrain.contracts.system import Bug, System
@@ -144,7 +144,6 @@ def _visits_text(place: PlaceCoverage | None) -> str:
 
 def listing(kind: str, catalog: Catalog) -> Sequence[tuple[str, ...]]:
     """Rows of name and description, for bugs of ``BUG_FIELDS``."""
-    from splitbrain import nemesis
     from splitbrain.campaigns.drill.matrix import shipped
     from splitbrain.cluster.failpoints import PD_POINTS, STORE_POINTS
     from splitbrain.commands.option_listing import entries
@@ -178,11 +177,10 @@ def listing(kind: str, catalog: Catalog) -> Sequence[tuple[str, ...]]:
     if kind == "options":
         return sorted((entry.name, entry.option.told()) for entry in entries(catalog))
     if kind == "nemeses":
-        summaries = {name: family.words for name, family in nemesis.described().items()}
-        return [
-            (name, summaries.get(name) or summary_of(catalog.families[name]))
-            for name in catalog.nemeses
-        ]
+        from splitbrain.runner.faults import bundled_faults, plugin_faults  # loads asyncio
+
+        faults = {**bundled_faults().nemeses, **plugin_faults(catalog.families)}
+        return [(name, each.description or summary_of(each)) for name, each in faults.items()]
     if kind == "systems":
         return [(name, summary_of(make, name)) for name, make in catalog.systems.items()]
     return [(name, summary_of(make)) for name, make in getattr(catalog, kind).items()]

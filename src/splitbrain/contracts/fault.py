@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from enum import StrEnum
+from typing import Any
 
 import msgspec
 
@@ -65,6 +66,9 @@ BETWEEN_NODES = frozenset(
 
 DISK_FAULTS = frozenset({Fault.DISK_SLOW, Fault.DISK_ERROR, Fault.DISK_FULL})
 """Faults of a node's disk.  A loss of power is a fault of the whole node."""
+
+DATA_FAULTS = frozenset({Fault.BIT_FLIP, Fault.TRUNCATE})
+"""Faults that damage the files with a node's data."""
 
 
 class Shape(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -134,6 +138,27 @@ class Limit(msgspec.Struct, frozen=True, kw_only=True):
 
     nodes: str = "any"
     size: float | None = None
+
+
+class Injection(msgspec.Struct):
+    """One application of a fault, from its draw to its stop.
+
+    ``FaultInjector.start`` updates it with the nodes that were hit and the values that were chosen.
+    The history records the result, so that a replay repeats the fault, and ``stop`` receives it.
+
+    Attributes:
+        fault: the name of the fault; its operations are start-NAME and stop-NAME.
+        targets: node names, or roles such as ``leader`` until they are resolved.
+        parameters: sizes and other choices, as JSON values.
+        aimed: the targets are part of the fault, so the schedule does not replace them.
+        id: joins a start and its stop; the schedule assigns it.
+    """
+
+    fault: str
+    targets: tuple[str, ...] = ()
+    parameters: dict[str, Any] = {}
+    aimed: bool = False
+    id: str = ""
 
 
 class Proof(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):

@@ -118,6 +118,7 @@ class System:
         checks: what it offers for ``--check``.
         bugs: seeded bugs by name.
         admin_actions: what ``RunningSystem.admin`` understands.
+        faults_of: the bundled system whose own faults, roles and partition shapes apply to it.
         places: the rare states that its nodes and clients report in simulation, by name.
         draws: the options that ``--nemesis all`` draws from the seed of a test; None: there are none,
             and ``all`` adds no waves of faults either.
@@ -140,6 +141,7 @@ class System:
     checks: Collection[str] = frozenset()
     bugs: Mapping[str, Bug] = {}
     admin_actions: frozenset[str] = frozenset()
+    faults_of: str = ""
     places: Mapping[str, Place] = {}
     draws: Callable[[TestSpec], Mapping[str, Scalar]] | None = None
 

@@ -61,7 +61,7 @@ class Test(msgspec.Struct, frozen=True, kw_only=True):
         outside: the requested kinds that are outside the system's fault model.
         serving: the nodes to which clients are bound; empty: all.
         served_rest: in the final phase clients rest as soon as they have been served.
-        schedule: directed faults, from the spec.
+        named: the kinds of all faults that the spec names, also in its schedule.
     """
 
     spec: TestSpec
@@ -73,6 +73,7 @@ class Test(msgspec.Struct, frozen=True, kw_only=True):
     outside: frozenset[Fault] = frozenset()
     serving: tuple[str, ...] = ()
     served_rest: bool = False
+    named: frozenset[Fault] = frozenset()
 
     @property
     def client_nodes(self) -> tuple[str, ...]:
@@ -83,7 +84,11 @@ class Test(msgspec.Struct, frozen=True, kw_only=True):
     ) -> RunInfo:
         """The ``RunInfo`` of one run.  All ways to run a test use this, so that they behave alike."""
         spec = self.spec
-        faults = {*spec.nemesis, *(fault.f.partition("-")[2] for fault in spec.schedule)}
+        faults = {
+            *self.named,
+            *spec.nemesis,
+            *(fault.f.partition("-")[2] for fault in spec.schedule),
+        }
         return RunInfo(
             spec=spec,
             directory=directory,

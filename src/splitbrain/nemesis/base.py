@@ -1,186 +1,236 @@
-"""What all families of faults share: the values of their operations, targets and proofs.
+"""``FaultInjector``: the base class of every fault, built in or from a plugin.
 
-A family of your own needs no base class.  It can be any object that has the members of :class:`Family`
-and is made from a ``World``; see :mod:`splitbrain.nemesis.packages`.
+A module registers its faults by the names that ``--nemesis`` uses:
 
-Each operation carries {"id", "fault", "targets", "parameters"}.  A generator does not know which
-node is the leader, so it may name a *role* (``leader``, ``one``, ``minority`` ...).  The family
-resolves the role when the fault starts, and the completion carries the node names.  Random targets
-depend only on the run's seed and the operation's id, so a replayed fault hits the same nodes.
+    NEMESES = {"my-fault": MyFault}
+
+The modules of ``faults`` are written in this way, so each of them is an example for a plugin.
 """
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
-from typing import Any, Protocol
+from typing import Any, ClassVar, TypeVar
 
 import msgspec
 
-from splitbrain.contracts.fault import Cut, Fault, Proof
+from splitbrain.contracts.fault import Fault, Injection, Proof
+from splitbrain.contracts.option import Options
+from splitbrain.contracts.spec import TestSpec
+from splitbrain.contracts.system import System
 from splitbrain.contracts.test import World
-from splitbrain.contracts.testbed import Net
 from splitbrain.env.random import Stream
-from splitbrain.errors import HarnessError
-from splitbrain.history.op import Op
-from splitbrain.nemesis.ledger import HOLDS, Harm, Ledger
+from splitbrain.nemesis.ledger import HOLDS, Entry, Harm, Ledger, Undo
+from splitbrain.nemesis.targets import SystemFaults, ask_all, resolve_roles
 
-ROLES = (
-    "leader",
-    "follower",
-    "one",
-    "minority",
-    "minority-third",
-    "majority",
-    "all",
-    "store",
-    "stores",
-    "pd-leader",
-    "pd",
-    "pds",
-    "busy",
-)
-"""Targets that are resolved when the fault starts.
+T = TypeVar("T")
 
-``minority`` leaves a quorum; ``minority-third`` is less than a third, like a Byzantine minority.
-``store`` is a node that serves clients, ``stores`` are all of them.  ``pd-leader`` is the leader of
-the placement driver, ``pd`` one of its members, ``pds`` are all of them.  ``busy`` is a node in the
-middle of an election, a leader transfer, a merge or a change of peers; if none appears within a
-short time, it is the leader (see ``cluster_view.resolve_cluster_roles``).
-"""
-
-_STORE_ROLES = frozenset({"leader", "follower", "store", "stores", "busy"})
-
-LEAST_NODES: Mapping[str, int] = {"follower": 2, "minority-third": 4}
-"""Roles that need at least this many nodes."""
+_DEFAULT_ROLES = ("leader", "leader", "one", "minority", "minority", "majority", "all")
 
 
-class Draft(msgspec.Struct, frozen=True, kw_only=True):
-    """A planned fault, drawn by a family for the schedule.
+class FaultInjector:
+    """Draws, injects, proves and undoes one fault.  A run has one instance of each subclass.
+
+    A subclass needs a ``name`` and a ``start`` method.  All other members have defaults.
 
     Attributes:
-        fault: such as ``partition`` or ``clock-jump``; the operations are start-/stop-<fault>.
-        targets: node names or roles.
-        parameters: what else the fault needs.
-        lasting: False for a one-shot fault, which is over as soon as it has happened and has no stop.
-        aimed: ``--option targets`` does not replace the targets, because they are part of the fault.
+        name: the operations of the fault are start-NAME and stop-NAME.
+        description: its line in ``splitbrain list nemeses``.
+        legend: its name in the legend of a report.
+        one_shot: it is over when ``start`` returns, and has no stop.
+        members: makes the class a group, which injects nothing itself and draws one of these faults.
+        scheduled_only: a schedule can name it, but ``--nemesis`` cannot.
+        kind: the kind of fault that the substrate must support.
+        admin_action: the admin action that the system must have.  ``missing`` can require more.
+        required_parameters: the numbers that a schedule must give.
+        options_type: its options, which its module lists in ``OPTIONS``; ``options`` has their values.
+        harm: how it hides the effects of other faults.
+        first_alone: other faults hide its effect, so in waves it starts alone the first time.
+        slowness: from 1 to 5 if ``start`` mostly waits for the effect, while other faults may start.
+        is_instant: it needs no time to be injected, so a random fault may wait for a trigger point.
+        preferred_moments: the trigger points for which it waits most often.
+        caused_moments: the trigger points that it causes, at which other faults may strike.
     """
 
-    fault: str
-    targets: tuple[str, ...] = ()
-    parameters: Mapping[str, Any] = {}
-    lasting: bool = True
-    aimed: bool = False
+    name: ClassVar[str] = ""
+    description: ClassVar[str] = ""
+    legend: ClassVar[str] = ""
+    one_shot: bool = False
+    members: ClassVar[tuple[type[FaultInjector], ...]] = ()
+    scheduled_only: ClassVar[bool] = False
 
+    # Requirements and options
+    kind: ClassVar[Fault | None] = None
+    admin_action: ClassVar[str] = ""
+    required_parameters: ClassVar[tuple[str, ...]] = ()
+    options_type: ClassVar[type[Options]] = Options
 
-class Act(msgspec.Struct, frozen=True, kw_only=True):
-    """One nemesis operation, unpacked from its Op.
+    # Interaction with other faults
+    harm: ClassVar[Harm] = Harm.NONE
+    first_alone: ClassVar[bool] = False
+    slowness: ClassVar[int] = 0
+    is_instant: ClassVar[bool] = False
+    preferred_moments: ClassVar[tuple[str, ...]] = ()
+    caused_moments: ClassVar[tuple[str, ...]] = ()
 
-    Attributes:
-        id: joins a start and its stop.
-        start: True for start-<fault>.
-        targets: for a start, node names or roles; for a stop, the nodes that the start hit.
-    """
+    faults: ClassVar[frozenset[str]]
+    """Derived: the names of its members, or else its own name."""
+    kinds: ClassVar[frozenset[Fault]]
+    """Derived: its kind and those of its members.  The substrate must support one of them, if any."""
 
-    id: str
-    fault: str
-    start: bool
-    targets: tuple[str, ...]
-    parameters: Mapping[str, Any]
+    def __init_subclass__(cls) -> None:
+        cls.faults = frozenset(fault.name for fault in cls.members or (cls,))
+        cls.kinds = frozenset(fault.kind for fault in (cls, *cls.members) if fault.kind)
 
+    def __init__(self, context: FaultContext) -> None:
+        self.context = context
+        self.world = context.world
+        self.ledger = context.ledger
+        self.options = self.options_type.of(context.world.spec)
 
-Outcome = tuple[tuple[str, ...], Mapping[str, Any], Sequence[Proof]]
-"""Resolved targets, resolved parameters, proofs."""
+    # -- methods to override ---------------------------------------------------------------------
 
+    @classmethod
+    def missing(cls, spec: TestSpec, system: System) -> str | None:
+        """Why a test cannot have this fault, as text that follows the fault's name, or None."""
+        if cls.admin_action and cls.admin_action not in system.admin_actions:
+            return f"needs the admin action {cls.admin_action!r}, which {spec.system} does not have"
+        return None
 
-class Family(Protocol):
-    """One family of faults acting on one running system.
+    def draw(self, stream: Stream) -> Injection:
+        """Choose the targets and parameters of a random fault, with ``stream`` as the only randomness.
 
-    A family with one-shot faults names them in ``one_shot``, another frozenset.
+        By default the target is a random role, most often the leader.  A group draws a possible member.
+        """
+        if not self.members:
+            return Injection(self.name, (stream.choice(_DEFAULT_ROLES),))
+        members = [each for each in self.members if each.kind in (None, *self.world.faults)]
+        return self.context.instance(stream.choice(members)).draw(stream)
 
-    ``start`` and ``stop`` return the nodes that were hit, the parameters by which the fault can be
-    repeated, and its proofs: observations that do not come from the code that injected the fault.
-    """
+    def aim(self, injection: Injection, node: str) -> None:
+        """Prepare a fault to strike at once, because ``node`` has reached its trigger point."""
+        injection.targets = injection.targets or (node,)
 
-    faults: frozenset[str]
-    """Its faults, by name: it handles start-<fault> and, unless the fault is one-shot, stop-<fault>."""
+    async def start(self, injection: Injection) -> Sequence[Proof]:
+        """Inject the fault, and return independent observations of its effect.
 
-    def kinds(self, name: str) -> frozenset[Fault]:
-        """The kinds of faults that the package ``name`` injects; each must be proven to take effect."""
+        Call ``record`` before the first change.  Put the nodes that were hit, and all choices that are
+        needed to repeat the fault, into ``injection``.
+        """
+        raise NotImplementedError(f"the fault {self.name} has no start method")
 
-    def draft(self, name: str, stream: Stream) -> Draft:
-        """Draw the next fault of the package ``name``."""
+    async def stop(self, injection: Injection) -> Sequence[Proof]:
+        """Undo the fault, and return observations that it is gone, or of its effect while it lasted."""
+        await self.undo(injection)
+        return ()
 
-    async def start(self, act: Act) -> Outcome:
-        """Apply the fault and observe it."""
+    async def heal(self) -> None:
+        """Undo what remains at the end of a run, after all recorded ``undo`` functions have run."""
 
-    async def stop(self, act: Act) -> Outcome:
-        """Undo the fault and observe that it is gone."""
+    # -- helpers ---------------------------------------------------------------------------------
 
-    async def heal(self) -> Outcome:
-        """Undo every fault of this family that may still be in force."""
+    async def resolve_targets(
+        self, injection: Injection, *, record_leader: bool = False
+    ) -> tuple[str, ...]:
+        """Replace the roles in ``injection.targets`` by nodes, and return them.
 
+        With ``record_leader`` the parameters get the current leader, for the option ``follow-leader``.
+        """
+        primaries = await self.world.running.primaries()
+        injection.targets = resolve_roles(self.world, injection, primaries)
+        if record_leader and primaries:
+            injection.parameters["leader"] = primaries[0]
+        return injection.targets
 
-MakeFamily = Callable[[World], Family]
-"""Makes a family once the system runs; usually its class."""
-
-
-def resolve_targets(
-    world: World, act: Act, primaries: Sequence[str], *, exclude: Iterable[str] = ()
-) -> tuple[str, ...]:
-    """Node names for an act's targets, drawn by the act's id where a role leaves a choice.
-
-    A role in targets, such as ("minority",), becomes names such as ("n2", "n4").
-
-    Raises:
-        HarnessError: a target is neither a node nor a role, or no node has that role.
-    """
-    # A spare node that has never run cannot be a target.
-    started_nodes = [
-        n for n in world.spec.nodes if world.testbed.node(n).state().status != "new"
-    ]
-    nodes = [name for name in started_nodes if name not in set(exclude)]
-    stream = world.random.stream("nemesis-targets", act.id)
-    target_names: list[str] = []
-    for target in act.targets or ("one",):
-        if target in world.spec.nodes:
-            target_names.append(target)
-        elif target in ROLES:
-            stores = [name for name in nodes if name in world.client_nodes]
-            candidates = stores if target in _STORE_ROLES else nodes
-            target_names += _nodes_with_role(
-                target, candidates, len(started_nodes), primaries, stream
-            )
-        else:
-            names = ", ".join([*world.spec.nodes, *ROLES])
-            raise HarnessError(f"fault {act.fault}: unknown target {target!r}; known: {names}")
-    if not target_names and act.targets:
-        raise HarnessError(
-            f"fault {act.fault}: no node is {' or '.join(act.targets)} here; "
-            "name a node, another role, or raise --nodes"
+    def record(
+        self,
+        injection: Injection,
+        *,
+        nodes: Iterable[str] = (),
+        links: Iterable[tuple[str, str]] = (),
+        undo: Undo | None = None,
+        start_data: Any = None,
+    ) -> Entry:
+        """Record what the fault is about to affect.  ``undo`` runs at its stop, or at the end."""
+        return self.ledger.record_start(
+            injection.id,
+            self.name,
+            self.harm,
+            nodes=nodes,
+            links=links,
+            undo=undo,
+            start_data=start_data,
         )
-    return tuple(dict.fromkeys(target_names))
+
+    def entry(self, injection: Injection) -> Entry | None:
+        """The record of an active fault, if it has ``start_data``."""
+        entries = self.ledger.active_entries(self.name, id=injection.id)
+        return next(
+            (entry for entry in reversed(entries) if entry.start_data is not None), None
+        )
+
+    async def undo(self, injection: Injection) -> None:
+        """End the fault, and call its recorded ``undo`` function."""
+        await self.ledger.end(self.name, injection.id)
+
+    def down(self, node: str) -> str | None:
+        """The fault that keeps a node dead or paused; None if it runs."""
+        return down(self.world, node, self.ledger)
+
+    def proof(
+        self, target: str, effective: bool | None, observed: str, *, nodes: Collection[str] = ()
+    ) -> Proof:
+        """A proof; masked if another fault keeps the target or one of ``nodes`` dead or paused."""
+        for node in nodes or (target,):
+            if cause := self.down(node):
+                return Proof(
+                    target=target, masked=cause, observed=f"{node} was held by {cause}"
+                )
+        return Proof(target=target, effective=effective, observed=observed)
+
+    async def ask_all(self, verb: str) -> Mapping[str, Mapping[str, Any]]:
+        """The responses of the running nodes to a control request such as ``status``, by node."""
+        return await ask_all(self.world, verb)
+
+    async def restart_if_free(self, name: str) -> None:
+        """Restart a node that has exited, unless another fault keeps it dead."""
+        node = self.world.testbed.node(name)
+        other_fault = self.ledger.disturbance((name,), HOLDS & ~Harm.PAUSED)
+        if other_fault is None and node.state().status in ("exited", "killed"):
+            await node.restart()
 
 
-def _nodes_with_role(
-    role: str, nodes: list[str], total: int, primaries: Sequence[str], stream: Stream
-) -> list[str]:
-    """Those of ``nodes`` that have the role, in a testbed of ``total`` nodes."""
-    if role in ("all", "stores"):
-        return nodes
-    if role in ("pd-leader", "pd", "pds"):  # no member of the placement driver answered
-        return []
-    if role in ("leader", "busy"):  # no busy node appeared in time
-        return [primaries[0] if primaries else stream.choice(nodes)]
-    if role in ("one", "store", "follower"):
-        candidates = [name for name in nodes if role != "follower" or name not in primaries[:1]]
-        return [stream.choice(candidates)] if candidates else []
-    if role == "majority":
-        count = total // 2 + 1
-    elif role == "minority":
-        count = stream.randint(1, max(1, (total - 1) // 2))
-    else:
-        count = stream.randint(1, (total - 1) // 3) if total >= LEAST_NODES[role] else 0
-    return sorted(stream.sample(nodes, min(count, len(nodes))), key=nodes.index)
+class FaultSet(msgspec.Struct, frozen=True):
+    """The faults of one test.
+
+    Attributes:
+        nemeses: faults and groups by the names that ``--nemesis`` uses.
+        injectors: faults by the names that their operations use, including the members of groups.
+    """
+
+    nemeses: Mapping[str, type[FaultInjector]]
+    injectors: Mapping[str, type[FaultInjector]]
+    system: SystemFaults
+
+
+class FaultContext:
+    """What the injectors of one run share."""
+
+    def __init__(
+        self, world: World, system: SystemFaults, ledger: Ledger | None = None
+    ) -> None:
+        self.world = world
+        self.system = system
+        self.ledger = ledger or Ledger()
+        self._instances: dict[Callable[[FaultContext], Any], Any] = {}
+
+    def instance(self, make: Callable[[FaultContext], T]) -> T:
+        """The run's only instance of an injector, or of a class with state that injectors share."""
+        if make not in self._instances:
+            self._instances[make] = make(self)
+        instance: T = self._instances[make]
+        return instance
 
 
 def down(world: World, node: str, ledger: Ledger | None = None) -> str | None:
@@ -199,75 +249,8 @@ def down(world: World, node: str, ledger: Ledger | None = None) -> str | None:
     return cause
 
 
-def mask(
-    world: World,
-    target: str,
-    nodes: Iterable[str],
-    effective: bool | None,
-    observed: str = "",
-    ledger: Ledger | None = None,
-    *,
-    seen: str = "",
-) -> Proof:
-    """A proof, which is ``masked`` if another fault keeps one of ``nodes`` dead or paused.
-
-    ``seen`` is the former name of ``observed``.
-    """
-    for node in nodes:
-        cause = down(world, node, ledger)
-        if cause is not None:
-            return Proof(target=target, masked=cause, observed=f"{node} was held by {cause}")
-    return Proof(target=target, effective=effective, observed=observed or seen)
-
-
-UNDIALLED = "neither end ever dialled the other by its `links`"
-"""Why a fault of a link has no effect."""
-
-
-async def undialled(net: Net, links: Cut) -> Collection[tuple[str, str]]:
-    """The links that no program uses; only substrates with proxies report any."""
-    find_undialled = getattr(net, "undialled", None)
-    return () if find_undialled is None else await find_undialled(links)
-
-
-def unpack(op: Op) -> Act:
-    """The act that a nemesis operation requests.
-
-    Raises:
-        HarnessError: the operation is neither a start nor a stop.
-    """
-    value = op.value if isinstance(op.value, Mapping) else {}
-    verb, _, fault = op.f.partition("-")
-    if verb not in ("start", "stop") or not fault:
-        raise HarnessError(
-            f"nemesis operation {op.f!r} is neither start-<fault> nor stop-<fault>"
-        )
-    return Act(
-        id=str(value.get("id", op.f)),
-        fault=fault,
-        start=verb == "start",
-        targets=tuple(value.get("targets") or ()),
-        parameters=dict(value.get("parameters") or {}),
-    )
-
-
-def completion(op: Op, act: Act, outcome: Outcome) -> Op:
-    """The nemesis operation's completion, with what was resolved and observed."""
-    targets, parameters, proofs = outcome
-    value = {
-        "id": act.id,
-        "fault": act.fault,
-        "targets": list(targets),
-        "parameters": dict(parameters),
-        "proof": [msgspec.to_builtins(proof) for proof in proofs],
-    }
-    return Op(process=op.process, type="info", f=op.f, key=None, value=value)
-
-
 async def gather_in_order(calls: Sequence[Awaitable[Any]]) -> list[Any]:
     """Await all concurrently and return the results in order; at the end raise the first exception."""
-    import asyncio
-
     results = await asyncio.gather(*calls, return_exceptions=True)
     for result in results:
         if isinstance(result, BaseException):

@@ -1,4 +1,4 @@
-"""A fault of your own in ten lines: ``splitbrain.fault`` makes it from three small functions.
+"""``splitbrain.fault``: shorthand that makes a ``FaultInjector`` from three small functions.
 
     import splitbrain
 
@@ -26,38 +26,29 @@ from __future__ import annotations
 
 import inspect
 import re
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any
 
-import msgspec
-
-from splitbrain.contracts.fault import Fault, Proof
+from splitbrain.checkers.bands import ONE_SHOT
+from splitbrain.contracts.fault import Fault, Injection, Proof
 from splitbrain.contracts.test import World
-from splitbrain.env.random import Stream
 from splitbrain.errors import HarnessError, whose
 from splitbrain.harness.validate import is_permanent, short_repr
-from splitbrain.nemesis import schedulable
 from splitbrain.nemesis.base import (
-    Act,
-    Draft,
-    Outcome,
-    down,
+    FaultContext,
+    FaultInjector,
     gather_in_order,
-    mask,
-    resolve_targets,
 )
-from splitbrain.nemesis.ledger import Ledger
 
 Action = Callable[[World, str], Awaitable[Any]]
 Observe = Callable[[World, str], Awaitable[bool]]
 
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]*")
-_ROLES = ("leader", "leader", "one", "minority", "minority", "majority", "all")
 
 
-def fault(name: str, hurt: Action, mend: Action, seen: Observe) -> CustomFault:
+def fault(name: str, hurt: Action, mend: Action, seen: Observe) -> type[FaultInjector]:
     """A fault of nodes that lasts until it is mended, for ``NEMESES`` in a ``--load`` file.
 
     Args:
@@ -74,15 +65,18 @@ def fault(name: str, hurt: Action, mend: Action, seen: Observe) -> CustomFault:
     """
     if not isinstance(name, str) or not _NAME.fullmatch(name):
         raise ValueError(f"{name!r} is not a valid name for a fault; write it like my-fault")
-    if name in {*Fault, *schedulable()}:
+    if name in {*Fault, *ONE_SHOT}:
         raise ValueError(f"{name!r} is the name of a bundled fault; choose another")
-    for function_name, function in (("hurt", hurt), ("mend", mend), ("seen", seen)):
+    functions = {"hurt": hurt, "mend": mend, "seen": seen}
+    for function_name, function in functions.items():
         if not _takes_world_and_node(function):
             raise TypeError(
                 f"fault {name!r}: {function_name} must be an async function of (world, node), "
                 f"was {short_repr(function)}"
             )
-    return CustomFault(name, hurt, mend, seen)
+    methods = {key: staticmethod(function) for key, function in functions.items()}
+    attributes = {"name": name, "description": "a custom fault", "inner": methods["hurt"]}
+    return type(name, (FunctionFault,), attributes | methods)
 
 
 def _takes_world_and_node(function: Any) -> bool:
@@ -99,52 +93,23 @@ def _takes_world_and_node(function: Any) -> bool:
     return True
 
 
-class CustomFault(msgspec.Struct, frozen=True):
-    """The result of ``fault``; call it with a ``World`` to make the fault's family."""
+class FunctionFault(FaultInjector):
+    """The base of the classes that ``fault`` returns."""
 
-    name: str
     hurt: Action
     mend: Action
     seen: Observe
 
-    @property
-    def faults(self) -> frozenset[str]:
-        return frozenset({self.name})
-
-    def __call__(self, world: World, ledger: Ledger | None = None) -> CustomFamily:
-        """The family, on a running system; ``ledger`` records all faults of the run."""
-        return CustomFamily(world, self, ledger)
-
-
-class CustomFamily:
-    """start-<name> hurts the targets, stop-<name> mends them; each checks the effect by ``seen``."""
-
-    faults: frozenset[str]
-
-    def __init__(
-        self, world: World, definition: CustomFault, ledger: Ledger | None = None
-    ) -> None:
-        self.faults = definition.faults
-        self.definition = definition
-        self._world = world
-        self._ledger = ledger or Ledger()
+    def __init__(self, context: FaultContext) -> None:
+        super().__init__(context)
         self._harmed: dict[str, bool] = {}
         """Harmed nodes, and whether ``seen`` was ever true on them; if not, a stop proves nothing."""
 
-    def kinds(self, name: str) -> frozenset[Fault]:
-        """None of the bundled kinds: the package itself must be proven to take effect."""
-        return frozenset()
-
-    def draft(self, name: str, stream: Stream) -> Draft:
-        """A random role, most often the leader."""
-        return Draft(fault=self.definition.name, targets=(stream.choice(_ROLES),))
-
-    async def start(self, act: Act) -> Outcome:
+    async def start(self, injection: Injection) -> Sequence[Proof]:
         """Check the targets, hurt those that no other fault keeps dead or paused, and check again."""
-        primaries = await self._world.running.primaries()
-        names = resolve_targets(self._world, act, primaries)
+        names = await self.resolve_targets(injection, record_leader=True)
         first_checks = await gather_in_order(
-            [self._check_before(name, act.id) for name in names]
+            [self._check_before(name, injection.id) for name in names]
         )
         proof_by_node: dict[str, Proof] = {
             name: proof
@@ -157,30 +122,27 @@ class CustomFamily:
         for name in unheld_nodes:
             self._harmed.setdefault(name, False)
         harmed_nodes = [name for name in names if name in self._harmed]
-        self._ledger.record_start(act.id, self.definition.name, nodes=harmed_nodes)
+        self.record(injection, nodes=harmed_nodes)
         await gather_in_order([self._call("hurt", name) for name in unheld_nodes])
         unproven_nodes = [name for name in names if name not in proof_by_node]
         proofs = await gather_in_order([self._check_after(name) for name in unproven_nodes])
         proof_by_node.update(zip(unproven_nodes, proofs, strict=True))
-        parameters = dict(act.parameters)
-        if primaries:
-            parameters["leader"] = primaries[0]
-        return names, parameters, [proof_by_node[name] for name in names]
+        return [proof_by_node[name] for name in names]
 
     async def _check_before(self, node: str, id_: str) -> tuple[bool, Proof | None]:
         """Whether to hurt the node, and its proof, if that is already known."""
         other_id = self._other_application(node, id_)
         if other_id is not None:
             text = f"{other_id} holds it already"
-            return False, Proof(target=node, masked=self.definition.name, observed=text)
-        proof = self._masked(node, None, "")
+            return False, Proof(target=node, masked=self.name, observed=text)
+        proof = self.proof(node, None, "")
         if proof.masked:
             return False, proof
         visible, words = await self._observe(node)
         if visible is False:
             return True, None
         text = "seen already before it was done" if visible else f"before it was done {words}"
-        return True, self._masked(node, None, text)
+        return True, self.proof(node, None, text)
 
     async def _check_after(self, node: str) -> Proof:
         visible, words = await self._observe(node)
@@ -189,44 +151,43 @@ class CustomFamily:
         words = words or ("seen, and not before" if visible else "not seen after it was done")
         # The node ran before, and faults start one at a time.  So if it is dead or paused now, this
         # fault did that, and nothing masks it, unless the node crashed by itself.
-        if down(self._world, node, self._ledger) == "node-crash":
-            return self._masked(node, visible, words)
+        if self.down(node) == "node-crash":
+            return self.proof(node, visible, words)
         return Proof(target=node, effective=visible, observed=words)
 
-    async def stop(self, act: Act) -> Outcome:
+    async def stop(self, injection: Injection) -> Sequence[Proof]:
         """Mend the nodes that no other application of this fault affects, and check the effect."""
-        entries = self._ledger.active_entries(self.definition.name, id=act.id)
+        entries = self.ledger.active_entries(self.name, id=injection.id)
         affected_nodes = tuple(dict.fromkeys(node for entry in entries for node in entry.nodes))
-        await self._ledger.end(act.fault, act.id)
+        await self.undo(injection)
         proofs = await gather_in_order(
-            [self._stop_on_node(name, act.id) for name in affected_nodes]
+            [self._stop_on_node(name, injection.id) for name in affected_nodes]
         )
         # After a start that failed the targets may still be roles.
-        target_nodes = [name for name in act.targets if name in self._world.spec.nodes]
-        return tuple(target_nodes) or affected_nodes, act.parameters, proofs
+        target_nodes = [name for name in injection.targets if name in self.world.spec.nodes]
+        injection.targets = tuple(target_nodes) or affected_nodes
+        return proofs
 
     async def _stop_on_node(self, node: str, id_: str) -> Proof:
         other_id = self._other_application(node, id_)
         if other_id is not None:
             text = f"{other_id} still holds it"
-            return Proof(target=node, masked=self.definition.name, observed=text)
+            return Proof(target=node, masked=self.name, observed=text)
         was_seen = self._harmed.get(node, False)
         try:
             visible, words = await self._mend(node)
         except HarnessError:
             raise
         except Exception as exc:
-            proof = self._masked(node, None, _error_text("mend failed", exc))
+            proof = self.proof(node, None, _error_text("mend failed", exc))
             if proof.masked is None:
                 raise
-            self._ledger.heal_later(node, partial(self._mend_resumed, node))
+            self.ledger.heal_later(node, partial(self._mend_resumed, node))
             return proof
         if visible is False and not was_seen:
-            return self._masked(
-                node, None, "not seen after its mend, nor known to be before it"
-            )
+            return self.proof(node, None, "not seen after its mend, nor known to be before it")
         words = words or ("still seen after its mend" if visible else "seen no more")
-        return self._masked(node, None if visible is None else not visible, words)
+        return self.proof(node, None if visible is None else not visible, words)
 
     async def _mend_resumed(self, node: str) -> None:
         """Mend a node that was dead or paused, once it runs again; ``heal`` retries failures."""
@@ -234,15 +195,14 @@ class CustomFamily:
             with suppress(Exception):
                 await self._mend(node)
 
-    async def heal(self) -> Outcome:
+    async def heal(self) -> None:
         """Mend every harmed node, even if one fails; then raise the first failure."""
         await gather_in_order([self._heal_node(name) for name in tuple(self._harmed)])
-        return (), {}, ()
 
     async def _heal_node(self, node: str) -> None:
         visible, _ = await self._mend(node)
         if visible:
-            raise RuntimeError(f"{self.definition.name} is still seen on {node} after its mend")
+            raise RuntimeError(f"{self.name} is still seen on {node} after its mend")
 
     async def _mend(self, node: str) -> tuple[bool | None, str]:
         """Mend the node; it stays harmed if that fails, or if the fault can still be observed."""
@@ -254,14 +214,11 @@ class CustomFamily:
 
     def _other_application(self, node: str, id_: str) -> str | None:
         """The id of another application of this fault that affects the node, or None."""
-        active_entries = self._ledger.active_entries(self.definition.name)
+        active_entries = self.ledger.active_entries(self.name)
         return next(
             (entry.id for entry in active_entries if node in entry.nodes and entry.id != id_),
             None,
         )
-
-    def _masked(self, node: str, effective: bool | None, observed: str) -> Proof:
-        return mask(self._world, node, (node,), effective, observed, self._ledger)
 
     async def _observe(self, node: str) -> tuple[bool | None, str]:
         """The result of ``seen``; None, and why, if it failed."""
@@ -278,8 +235,8 @@ class CustomFamily:
         return answer, ""
 
     async def _call(self, function_name: str, node: str) -> Any:
-        function: Action = getattr(self.definition, function_name)
-        answer: Any = function(self._world, node)
+        function: Action = getattr(self, function_name)
+        answer: Any = function(self.world, node)
         if not hasattr(answer, "__await__"):
             expected = "a coroutine is needed; write it as async def"
             raise self._contract_error(function_name, answer, node, expected)
@@ -288,9 +245,9 @@ class CustomFamily:
     def _contract_error(
         self, function_name: str, answer: Any, node: str, expected: str
     ) -> HarnessError:
-        function = getattr(self.definition, function_name)
+        function = getattr(self, function_name)
         return HarnessError(
-            f"fault {self.definition.name!r} broke its contract: {function_name}={whose(function)} "
+            f"fault {self.name!r} broke its contract: {function_name}={whose(function)} "
             f"gave {short_repr(answer)} for {node} where {expected}"
         )
 

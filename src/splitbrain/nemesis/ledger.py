@@ -1,4 +1,4 @@
-"""The ledger: all faults of a run, past and in force, and how to undo them.
+"""The ledger: all faults of a run, past and active, and how to undo them.
 
 A proof is *masked* if another fault explains the same observation: no message comes from a killed node,
 with or without a partition.  The ledger finds that fault.  It also knows which other faults keep a node
@@ -53,9 +53,9 @@ class Entry(msgspec.Struct, kw_only=True, eq=False):
     Attributes:
         nodes: affected nodes.
         links: affected links; if there are any, ``nodes`` is ignored.
-        end_event: None while it is in force.
+        end_event: None while it is active.
         undo: heals it; None: there is nothing to heal.
-        start_data: what its family stores at the start for the stop.
+        start_data: what its injector stores at the start for the stop.
     """
 
     id: str
@@ -75,7 +75,7 @@ class Entry(msgspec.Struct, kw_only=True, eq=False):
 
 
 class Ledger:
-    """All faults of one run, recorded by their families.
+    """All faults of one run, recorded by their injectors.
 
     Attributes:
         event_count: how many starts and ends of faults there have been.
@@ -113,7 +113,7 @@ class Ledger:
         return entry
 
     def active_entries(self, fault: str = "", *, id: str = "") -> Sequence[Entry]:  # noqa: A002
-        """The faults in force, the oldest first; only those with that name or id, if given."""
+        """The active faults, the oldest first; only those with that name or id, if given."""
         return [
             entry
             for entry in self._entries
@@ -158,7 +158,7 @@ class Ledger:
     ) -> str | None:
         """The newest fault with such a harm, other than ``except_id``, that affects a node or link.
 
-        Only faults count that are in force now, or were at any time after ``since_event``.
+        Only faults count that are active now, or were at any time after ``since_event``.
         """
         for entry in reversed(self._entries):
             is_over = entry.end_event is not None and (

@@ -1,23 +1,28 @@
-"""The random schedule of faults.
+"""The random schedules of faults: turns, waves and storms.  I is the nemesis interval.
 
-The rotation starts a fault, stops it after a while, leaves a quiet time in which the system must
-recover, and starts the next one.  Sometimes a second fault starts while the first one lasts.  In each
-round every package has one fault, in a shuffled order, so that each gets its share even in a short run.
+In each round every name of ``--nemesis`` has one fault, in a shuffled order, so that each gets its
+share even in a short run.  Everything random about the n-th fault is a pure function of the seed and
+n, so the schedule depends neither on the clients' random choices nor on how often it is queried.  The
+user's options (``Overrides``) replace some random choices and leave the others unchanged.
 
-With the interval I, a fault lasts between 1/2 I and I, the quiet time is uniform in (1/5 I, 7/5 I), and
-with probability 0.3 another fault starts halfway through.  In the first round no faults overlap and
-quiet times are at most 1 I, so that even a short run shows each fault by itself.
+*Turns.*  A fault lasts between 1/2 I and I, and is followed by a quiet time between 1/5 I and 7/5 I, in
+which the system must recover.  With probability 0.3 another fault starts halfway through.  In the first
+round no faults overlap and quiet times are at most I, so that even a short run shows each fault by
+itself.
 
-With ``--option rotation=waves`` several faults come at once: see :mod:`splitbrain.nemesis.rotation`.
+*Waves.*  Most bugs need two things at once, such as a node that loses power while it votes.  A wave is
+five faults, each of which starts 1/20 to 3/10 I after the last one and lasts between 6/10 and 13/10 I.
+At most three are active at once, and the quiet time after a wave is 9/10 to 14/10 I.  The first fault
+hits its random targets, and later ones often hit a node with the role ``busy``.
 
-The user's options (:class:`Overrides`) replace random choices; the other choices stay the same.
+Slow faults take seconds.  In the first round they come last in their wave, so that the quiet time shows
+their effect.  In the second round they come first, and the next fault starts a little later than
+usual, so that it hits them halfway; then this alternates.  The first link fault waits until all others
+are over, because its effect is counted on links without other faults.
 
-With ``--option moments=0.5`` half of the faults that can do so wait for a rare state of the protocol,
-and strike there: see :mod:`splitbrain.nemesis.moments`.  From that moment on such a fault lasts as long
-as any other.
-
-Everything random about the n-th fault is a pure function of the seed and n.  So the schedule does not
-depend on the clients' random choices, nor on how often it is asked.
+*Storms* are waves in which no fault comes alone or waits for another one to show its effect.  A fault
+lasts between 1/5 and 2 I, and the quiet time is between 1/10 and 1 I.  A storm shows less of each
+single fault, and more of their combinations.
 """
 
 from __future__ import annotations
@@ -27,49 +32,62 @@ from typing import Any, Literal
 
 import msgspec
 
+from splitbrain.contracts.fault import Injection
 from splitbrain.contracts.generator import PENDING, Context, Emit, Generator, Pending
-from splitbrain.contracts.option import MOST, Option, words_of
+from splitbrain.contracts.option import MOST, Options, option
 from splitbrain.env.random import Random, Stream
 from splitbrain.history.op import NEMESIS, Op
-from splitbrain.nemesis.base import ROLES, Draft, Family
-from splitbrain.nemesis.bundled import Description, descriptions
+from splitbrain.nemesis.base import FaultInjector
+from splitbrain.nemesis.checked import checked_draw
+from splitbrain.nemesis.faults.partition import PartitionOptions
 from splitbrain.nemesis.ledger import HOLDS
+from splitbrain.nemesis.targets import ROLES
 
-OVERLAPPING = frozenset({"waves", "storm"})
-"""Values of the option ``rotation`` with several faults at once."""
 
-OPTIONS: Mapping[str, Option] = {
-    "rotation": Option(
-        words="turns: one fault after the other; waves: several at once, then quiet (--nemesis all); "
-        "storm: waves in which no fault has a time of its own",
-        one_of=("turns", "waves", "storm"),
-    ),
-    "targets": Option(
-        words=f"targets of node faults, by turns, separated by commas: {', '.join(ROLES)}",
-        some_of=ROLES,
-        kind="target",
-    ),
-    "quiet": Option(
-        words="seconds from the end of a fault to the start of the next (random by default)",
+class RotationOptions(Options, owner="nemesis"):
+    rotation: Literal["turns", "waves", "storm"] | None = option(
+        None,
+        "How random faults are scheduled: turns (one after the other), waves (several at once, then "
+        "a quiet time) or storm (waves in which no fault comes alone). The default is turns, except "
+        "that --nemesis all uses waves on systems that support them.",
+    )
+    targets: tuple[str, ...] | None = option(
+        None,
+        f"Roles that random faults hit in turn, separated by commas: {', '.join(ROLES)}, or a role "
+        "that the system defines.",
+    )
+    quiet: float | None = option(
+        None,
+        "Seconds from the end of a fault to the start of the next one. By default this is random.",
         between=(0.001, MOST),
-    ),
-    "required-faults": Option(
-        words="faults that must each be proven to take effect, separated by commas; none: one of all "
-        "faults is enough (by default those that --nemesis names; of all, those named beside it)",
-    ),
-}
+    )
+    required_faults: tuple[str, ...] | None = option(
+        None,
+        "Faults that must each be proven to take effect, separated by commas; with none, any one "
+        "fault is enough. By default these are the faults that --nemesis names, except for all.",
+    )
+    follow_leader: bool | None = option(
+        None,
+        "Replayed faults that hit the leader when they were recorded hit the current leader.",
+    )
+
+    @property
+    def in_waves(self) -> bool:
+        return self.rotation in ("waves", "storm")
+
+    @property
+    def required(self) -> tuple[str, ...] | None:
+        """The faults that must each be proven to take effect; None: all that the test requests.
+
+        >>> RotationOptions().required, RotationOptions(required_faults="none").required
+        (None, ())
+        """
+        if self.required_faults is None:
+            return None
+        return tuple(name for name in self.required_faults if name != "none")
 
 
-def required_faults(options: Mapping[str, Any]) -> tuple[str, ...] | None:
-    """The faults that must each be proven to take effect; None: all that the test requests.
-
-    >>> required_faults({}), required_faults({"required-faults": "none"})
-    (None, ())
-    """
-    if "required-faults" not in options:
-        return None
-    return tuple(name for name in words_of(options["required-faults"]) if name != "none")
-
+OPTIONS = RotationOptions.declarations()
 
 _OVERLAP_PROBABILITY = 0.3
 _MOMENT_COUNTS = (2, 8, 16)
@@ -84,8 +102,19 @@ _ENDING_FAULTS = frozenset({"kill", "power"})
 _QUICK_RESTART_PROBABILITY = 0.5
 """The probability that a node that is killed at a moment is restarted at once."""
 _MULTI_NODE_ROLES = frozenset({"minority", "majority", "all"})
-_ROLES = frozenset(ROLES)
 NEVER_NS = 1 << 62
+
+WAVE_SIZE = 5
+_LATER_TARGETS = ("busy", "busy", "busy", "leader")
+"""Targets of the later faults of a wave: live nodes, because a fault has no effect on a dead one."""
+_KEEP_TARGETS_PROBABILITY = 0.7
+"""The probability that such a fault keeps its targets if it has several."""
+_KEEP_CUT_PROBABILITY = 0.85
+"""The probability that a partition keeps its shape: most shapes depose a leader anyway."""
+_GAP, _LONG_GAP = (0.05, 0.3), (0.2, 0.6)
+"""From one start in a wave to the next, in intervals; the longer one after faults that take seconds."""
+_SLOW = 3
+"""Faults with at least this ``slowness`` take seconds."""
 
 
 class MomentOptions(msgspec.Struct, frozen=True, kw_only=True):
@@ -127,11 +156,11 @@ class Overrides(msgspec.Struct, frozen=True, kw_only=True):
         moment_options: MomentOptions = MomentOptions(),  # noqa: B008
     ) -> Overrides:
         """The overrides in a run's options."""
-        quiet_s = options.get("quiet")
+        given = RotationOptions.of(options)
         return cls(
-            targets=words_of(options.get("targets", "")),
-            shapes=words_of(options.get("shapes", "")),
-            quiet_ns=None if quiet_s is None else int(quiet_s * 1e9),
+            targets=given.targets or (),
+            shapes=PartitionOptions.of(options).shapes or (),
+            quiet_ns=None if given.quiet is None else int(given.quiet * 1e9),
             moment_options=moment_options,
         )
 
@@ -153,44 +182,48 @@ class PlannedFault(msgspec.Struct, frozen=True):
     """One fault of the plan.
 
     Attributes:
-        package: the package that drew it.
+        package: the name of ``--nemesis`` under which it was drawn.
         duration_ns: from its start to its stop.
         quiet_ns: from the stop of the last fault to the next start.
         overlaps_next: the next fault starts while this one lasts.
         next_gap_ns: from its start to that of the next one; 0: half of ``duration_ns``.
-        starts_alone: it starts only when no other fault is in force.
+        starts_alone: it starts only when no other fault is active.
         may_wait: it may wait for a moment.
+        one_shot: it has no stop.
     """
 
     package: str
-    draft: Draft
+    draft: Injection
     duration_ns: int
     quiet_ns: int
     overlaps_next: bool
     next_gap_ns: int = 0
     starts_alone: bool = False
     may_wait: bool = True
+    one_shot: bool = False
 
 
-class Plan:
+class TurnPlan:
     """The endless list of faults; each is drawn when it is first needed.
 
     Args:
-        families: package name -> its family, in the order of ``--nemesis``.
+        nemeses: the faults and groups of ``--nemesis``, by name and in that order.
         interval_ns: the interval I.
         random: the n-th fault uses its stream ``fault, n``.
         overrides: the user's options.
     """
 
+    first_round = 0
+
     def __init__(
         self,
-        families: Mapping[str, Family],
+        nemeses: Mapping[str, FaultInjector],
         interval_ns: int,
         random: Random,
         overrides: Overrides = _NO_OVERRIDES,
     ) -> None:
-        self.names = tuple(families)
-        self._families = families
+        self.names = tuple(nemeses)
+        self._nemeses = nemeses
         self._overrides = overrides
         self._interval_ns = interval_ns
         self._random = random
@@ -207,27 +240,37 @@ class Plan:
         return planned_fault
 
     def _draw(self, number: int) -> PlannedFault:
-        round_number, position = divmod(number, len(self.names))
-        order = self._random.stream("turn", round_number).sample(self.names, len(self.names))
+        round_number, package = self._package_at(number)
         stream = self._random.stream("fault", number)
+        draft, injector = self._draw_from(package, stream)
         fault = PlannedFault(
-            package=order[position],
-            draft=self._families[order[position]].draft(order[position], stream),
+            package=package,
+            draft=draft,
             duration_ns=int(self._interval_ns * stream.uniform(0.5, 1.0)),
             quiet_ns=int(self._interval_ns * stream.uniform(0.2, 1.4 if round_number else 1.0)),
             overlaps_next=bool(round_number) and stream.random() < _OVERLAP_PROBABILITY,
         )
-        return self.with_overrides(fault, round_number)
+        return self._with_overrides(fault, injector, round_number)
 
-    def with_overrides(self, fault: PlannedFault, round_number: int) -> PlannedFault:
+    def _package_at(self, number: int) -> tuple[int, str]:
+        """The round and the package of the fault with that number."""
+        round_number, position = divmod(number, len(self.names))
+        order = self._random.stream("turn", round_number).sample(self.names, len(self.names))
+        return self.first_round + round_number, order[position]
+
+    def _draw_from(self, package: str, stream: Stream) -> tuple[Injection, FaultInjector]:
+        """A random fault, and its injector, which is one of the members if the package is a group."""
+        nemesis = self._nemeses[package]
+        draft = checked_draw(nemesis, stream)
+        members = {member.name: member for member in nemesis.members}
+        return draft, nemesis.context.instance(members[draft.fault]) if members else nemesis
+
+    def _with_overrides(
+        self, fault: PlannedFault, injector: FaultInjector, round_number: int
+    ) -> PlannedFault:
         """The fault that a package has drawn in that round, with the user's options applied."""
         draft, overrides = fault.draft, self._overrides
-        if (
-            overrides.targets
-            and draft.targets
-            and not draft.aimed
-            and set(draft.targets) <= _ROLES
-        ):
+        if overrides.targets and draft.targets and _can_retarget(draft, injector):
             target = self._choose_in_turn(
                 "targets", overrides.targets, fault.package, round_number
             )
@@ -246,7 +289,7 @@ class Plan:
             )
         if overrides.moment_options.share and fault.may_wait:
             stream = self._random.stream("moment", fault.package, round_number)
-            draft = self._with_moment(draft, stream)
+            draft = self._with_moment(draft, injector, stream)
             if (
                 "at" in draft.parameters
                 and draft.fault in _ENDING_FAULTS
@@ -255,27 +298,30 @@ class Plan:
                 # The node is back before the others have reacted.
                 lasts_ns = int(self._interval_ns * stream.uniform(0.0, 0.05))
                 fault = msgspec.structs.replace(fault, duration_ns=lasts_ns)
-        return msgspec.structs.replace(fault, draft=draft, quiet_ns=quiet_ns)
+        return msgspec.structs.replace(
+            fault, draft=draft, quiet_ns=quiet_ns, one_shot=injector.one_shot
+        )
 
-    def _with_moment(self, draft: Draft, stream: Stream) -> Draft:
+    def _with_moment(
+        self, draft: Injection, injector: FaultInjector, stream: Stream
+    ) -> Injection:
         """The fault, perhaps changed into one that waits for one of a few moments.
 
         If there are many moments, a frequent one mostly comes first; with few, a rare one has a chance.
         No fault waits for moments that it causes itself, unless it prefers them.
         """
-        description = descriptions().get(draft.fault)
         will_wait, may_hit_all = (
             stream.random() < self._overrides.moment_options.share,
             stream.random() < _ALL_TARGETS_PROBABILITY,
         )
-        if description is None or not description.is_instant or not will_wait:
+        if not injector.is_instant or not will_wait:
             return draft
         possible_moments = self._overrides.moment_options.moments
         moments = tuple(
-            name for name in possible_moments if name not in description.caused_moments
+            name for name in possible_moments if name not in injector.caused_moments
         )
         preferred_moments = tuple(
-            name for name in description.preferred_moments if name in possible_moments
+            name for name in injector.preferred_moments if name in possible_moments
         )
         if preferred_moments and stream.random() < _PREFERRED_SHARE:
             moments = preferred_moments
@@ -304,6 +350,11 @@ class Plan:
         ]
 
 
+def _can_retarget(draft: Injection, injector: FaultInjector) -> bool:
+    """Whether the schedule may replace the targets: they are roles, and not part of the fault."""
+    return not draft.aimed and set(draft.targets) <= {*ROLES, *injector.context.system.roles}
+
+
 class Active(msgspec.Struct, frozen=True):
     """A fault that has started and needs a stop.
 
@@ -321,7 +372,7 @@ class Active(msgspec.Struct, frozen=True):
 
 
 class Rotation(msgspec.Struct, frozen=True, kw_only=True):
-    """The schedule: an immutable generator of nemesis operations, for ever.
+    """The schedule: an immutable generator of nemesis operations, forever.
 
     Attributes:
         plan: the faults.
@@ -329,10 +380,10 @@ class Rotation(msgspec.Struct, frozen=True, kw_only=True):
         due_ns: when the next one starts.
         quiet_ns: the quiet time after the last one that started.
         active: the faults that need a stop, the next one to end first.
-        max_active: how many faults may be in force at once.
+        max_active: how many faults may be active at once.
     """
 
-    plan: Plan
+    plan: TurnPlan
     due_ns: int
     count: int = 0
     quiet_ns: int = 0
@@ -372,7 +423,7 @@ class Rotation(msgspec.Struct, frozen=True, kw_only=True):
             "parameters": dict(draft.parameters),
         }
         active = self.active
-        if draft.lasting:
+        if not fault.one_shot:
             until_ns = now_ns + fault.duration_ns
             new_active = Active(until_ns, draft.fault, id_)
             if "at" in draft.parameters:
@@ -386,7 +437,7 @@ class Rotation(msgspec.Struct, frozen=True, kw_only=True):
         return Emit(_op(now_ns, f"start-{draft.fault}", value), next_rotation)
 
     def _due_after_start(self, fault: PlannedFault, now_ns: int, active_count: int) -> int:
-        """When the next fault starts; NEVER_NS: a stop decides that.  ``active_count`` are in force."""
+        """When the next fault starts; NEVER_NS: a stop decides that.  ``active_count`` are active."""
         if not active_count:
             return now_ns + fault.quiet_ns
         if fault.overlaps_next and active_count < self.max_active:
@@ -428,47 +479,12 @@ def _op(time_ns: int, f: str, value: Mapping[str, Any]) -> Op:
     return Op(time_ns=time_ns, process=NEMESIS, type="invoke", f=f, value=value)
 
 
-def rotation(
-    families: Mapping[str, Family],
-    interval_ns: int,
-    now_ns: int,
-    random: Random,
-    *,
-    overrides: Overrides = _NO_OVERRIDES,
-) -> Generator:
-    """The rotation of these packages from now on; no operations without packages."""
-    if not families:
-        return NoOperations()
-    plan = Plan(families, interval_ns, random, overrides)
-    return Rotation(plan=plan, due_ns=plan.first_ns(now_ns))
+# --- waves and storms -------------------------------------------------------------------------------
 
 
-WAVE_SIZE = 5
-"""Faults in a wave."""
-
-_LATER_TARGETS = ("busy", "busy", "busy", "leader")
-"""Targets of the later faults of a wave: live nodes, because a fault has no effect on a dead one..."""
-_MULTI_NODE_ROLES = frozenset({"minority", "majority", "all"})
-_KEEP_TARGETS_PROBABILITY = 0.7
-"""... unless the fault has several targets: with this probability it keeps them."""
-_KEEP_CUT_PROBABILITY = 0.85
-"""The probability that a partition keeps its shape: most shapes depose a leader anyway."""
-_ROLES = frozenset(ROLES)
-_GAP = (0.05, 0.3)
-_LONG_GAP = (0.2, 0.6)
-"""From one start to the next, in intervals; the longer one after faults that take seconds."""
-_SLOW = 3
-"""Faults with at least this ``Description.slowness`` take seconds."""
-
-
-def _description(name: str) -> Description:
-    return descriptions().get(name) or Description(name)
-
-
-class _WavePlan(Plan):
+class _WavePlan(TurnPlan):
     """The endless list of faults, five in each wave; all but the last have ``overlaps_next``."""
 
-    first_round = 0
     quiet_range = 0.9, 1.4
 
     def _draw(self, number: int) -> PlannedFault:
@@ -476,32 +492,41 @@ class _WavePlan(Plan):
         members = [
             self._package_at(wave * WAVE_SIZE + position) for position in range(WAVE_SIZE)
         ]
-        round_number, package = sorted(members, key=_order_in_wave)[position_in_wave]
+        round_number, package = sorted(members, key=self._order_in_wave)[position_in_wave]
         stream = self._random.stream("fault", number)
-        draft = self._families[package].draft(package, stream)
-        starts_alone = _starts_alone(round_number, package)
-        gap = _LONG_GAP if _description(package).slowness >= _SLOW else _GAP
+        draft, injector = self._draw_from(package, stream)
+        starts_alone = self._starts_alone(round_number, package)
+        gap = _LONG_GAP if self._nemeses[package].slowness >= _SLOW else _GAP
         fault = PlannedFault(
             package=package,
-            draft=_adapt_targets(draft, stream, position_in_wave),
+            draft=_adapt_targets(draft, injector, stream, position_in_wave),
             duration_ns=int(self._interval_ns * self._draw_duration(stream, starts_alone)),
             quiet_ns=int(self._interval_ns * stream.uniform(*self.quiet_range)),
             overlaps_next=position_in_wave < WAVE_SIZE - 1,
             next_gap_ns=int(self._interval_ns * stream.uniform(*gap)),
             starts_alone=starts_alone,
-            may_wait=position_in_wave > 0
-            and not starts_alone,  # the first fault of a wave causes the moments for the others
+            # The first fault of a wave causes the moments for the others.
+            may_wait=position_in_wave > 0 and not starts_alone,
         )
-        return self.with_overrides(fault, round_number)
+        return self._with_overrides(fault, injector, round_number)
 
     def _draw_duration(self, stream: Stream, starts_alone: bool) -> float:
         return stream.uniform(0.6, 0.7 if starts_alone else 1.3)
 
-    def _package_at(self, number: int) -> tuple[int, str]:
-        """The round and the package of the fault with that number."""
-        round_number, position = divmod(number, len(self.names))
-        order = self._random.stream("turn", round_number).sample(self.names, len(self.names))
-        return self.first_round + round_number, order[position]
+    def _starts_alone(self, round_number: int, package: str) -> bool:
+        """Whether the fault starts alone, as it does in round 0 if others would hide its effect."""
+        nemesis = self._nemeses[package]
+        return not round_number and (nemesis.first_alone or nemesis.slowness > 0)
+
+    def _order_in_wave(self, member: tuple[int, str]) -> int:
+        """The sort key within a wave: slow faults are last in the first round, first in the second, ...
+
+        The slowest fault is the very last, so that no other fault interrupts it.
+        """
+        round_number, package = member
+        if slowness := self._nemeses[package].slowness:
+            return 0 if round_number % 2 else 2 + slowness
+        return 2 if self._starts_alone(round_number, package) else 1
 
 
 class _StormPlan(_WavePlan):
@@ -517,34 +542,17 @@ class _StormPlan(_WavePlan):
         return 0.2 * 10 ** stream.random()
 
 
-def _starts_alone(round_number: int, package: str) -> bool:
-    """Whether the package's fault starts alone, because others would hide its effect: in round 0."""
-    description = _description(package)
-    return not round_number and (description.first_alone or description.slowness > 0)
-
-
-def _order_in_wave(member: tuple[int, str]) -> int:
-    """The sort key within a wave: slow faults are last in the first round, first in the second, ...
-
-    The slowest fault is the very last, so that no other fault interrupts it: a new leader of the
-    placement driver would know nothing of a merge.
-    """
-    round_number, package = member
-    slowness = _description(package).slowness
-    if slowness:
-        return 0 if round_number % 2 else 2 + slowness
-    return 2 if _starts_alone(round_number, package) else 1
-
-
-def _adapt_targets(draft: Draft, stream: Stream, position_in_wave: int) -> Draft:
+def _adapt_targets(
+    draft: Injection, injector: FaultInjector, stream: Stream, position_in_wave: int
+) -> Injection:
     """The fault, with targets that fit its position in the wave."""
     role, draw = stream.choice(_LATER_TARGETS), stream.random()
-    if draft.aimed or (draft.targets and not set(draft.targets) <= _ROLES):
+    if not _can_retarget(draft, injector):
         return draft
-    if _description(draft.fault).harm & HOLDS and "all" in draft.targets:
+    if injector.harm & HOLDS and "all" in draft.targets:
         # Otherwise the next faults of the wave would have no target.
         draft = msgspec.structs.replace(draft, targets=("majority",))
-    if not position_in_wave or _description(draft.fault).first_alone:
+    if not position_in_wave or injector.first_alone:
         return draft
     if draft.fault == "partition":
         if draw < _KEEP_CUT_PROBABILITY:
@@ -556,7 +564,7 @@ def _adapt_targets(draft: Draft, stream: Stream, position_in_wave: int) -> Draft
 
 
 class Waves(Rotation, frozen=True, kw_only=True):
-    """The schedule: an immutable generator of nemesis operations, for ever."""
+    """The schedule of waves and storms."""
 
     max_active: int = 3
 
@@ -579,17 +587,20 @@ class Waves(Rotation, frozen=True, kw_only=True):
         return NEVER_NS if is_any_active else now_ns + self.quiet_ns
 
 
-def waves(
-    families: Mapping[str, Family],
+def random_schedule(
+    nemeses: Mapping[str, FaultInjector],
     interval_ns: int,
     now_ns: int,
     random: Random,
     *,
-    overrides: Overrides,
-    storm: bool = False,
+    kind: Literal["turns", "waves", "storm"] = "turns",
+    overrides: Overrides = _NO_OVERRIDES,
 ) -> Generator:
-    """Waves of these packages from now on; no operations without packages."""
-    if not families:
+    """The operations of these faults and groups from now on."""
+    if not nemeses:
         return NoOperations()
-    plan = (_StormPlan if storm else _WavePlan)(families, interval_ns, random, overrides)
-    return Waves(plan=plan, due_ns=plan.first_ns(now_ns))
+    plan_type = {"waves": _WavePlan, "storm": _StormPlan}.get(kind, TurnPlan)
+    plan = plan_type(nemeses, interval_ns, random, overrides)
+    return (Rotation if plan_type is TurnPlan else Waves)(
+        plan=plan, due_ns=plan.first_ns(now_ns)
+    )

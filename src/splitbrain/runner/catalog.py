@@ -5,7 +5,7 @@ plug-in files given by ``--load`` do, by any of
 
     WORKLOADS = {"my-register": make_workload}     # TestSpec -> Workload
     SYSTEMS = {"my-store": make_system}            # () -> System
-    NEMESES = {"my-fault": MyFamily}               # (World) -> nemesis.base.Family
+    NEMESES = {"my-fault": MyFault}                # a subclass of FaultInjector
     SUBSTRATES = {"my-cloud": make_substrate}      # () -> Substrate
     MODELS = {"my-object": MyObject}               # () -> a model, such as a SequentialObject
     OPTIONS = {"my-option": "what it does"}        # or a contracts.option.Option
@@ -27,13 +27,12 @@ from collections import ChainMap, defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from functools import cached_property, partial, wraps
 from pathlib import Path
-from typing import Any, Literal, TypeVar
+from typing import TYPE_CHECKING, Any, Literal, TypeVar
 
 import msgspec
 
-from splitbrain import nemesis
 from splitbrain.contracts.discovery import Table
-from splitbrain.contracts.fault import BETWEEN_NODES, DISK_FAULTS, Fault
+from splitbrain.contracts.fault import BETWEEN_NODES, DATA_FAULTS, DISK_FAULTS, Fault
 from splitbrain.contracts.option import FIRST, FIRST_CHECKED, Option
 from splitbrain.contracts.settings import check_numbers
 from splitbrain.contracts.shared_options import (
@@ -56,8 +55,12 @@ from splitbrain.errors import (
     UnknownName,
     Unsupported,
 )
+from splitbrain.nemesis.faults import ALL
 from splitbrain.runner.plugins import NAME, definition_line, error_line, load_module
 from splitbrain.workloads import reject_unused_options
+
+if TYPE_CHECKING:
+    from splitbrain.nemesis.base import FaultInjector, FaultSet
 
 T = TypeVar("T")
 Factory = Callable[..., Any]
@@ -189,11 +192,15 @@ def builtin() -> Catalog:
         substrates=Table("SUBSTRATES", "substrates"),
         checkers=Table("CHECKERS", *_CHECKERS),
         models=Table("FILE_MODELS", *_CHECKERS),
-        nemeses=_LazyTable(
-            lambda: {name: family.kinds for name, family in nemesis.described().items()}
-        ),
+        nemeses=_LazyTable(_bundled_kinds),
         options=builtin_options(),
     )
+
+
+def _bundled_kinds() -> Mapping[str, frozenset[Fault]]:
+    from splitbrain.runner.faults import bundled_faults  # loads asyncio
+
+    return {name: fault.kinds for name, fault in bundled_faults().nemeses.items()}
 
 
 def bundled(kind: Literal["workload", "checker", "model", "system"], name: str) -> Any:
@@ -257,7 +264,7 @@ def resolve(spec: TestSpec, catalog: Catalog) -> Test:
             substrate cannot inject, or that the testbed is too small for.
     """
     from splitbrain.nemesis.faults.clock import beyond_size
-    from splitbrain.nemesis.packages import make_packages
+    from splitbrain.nemesis.packages import fault_packages
     from splitbrain.runner import faults as requirements
     from splitbrain.systems.program import refuse_missing_methods
 
@@ -265,6 +272,8 @@ def resolve(spec: TestSpec, catalog: Catalog) -> Test:
     _check_options(spec, catalog)
     _check_topology(spec)
     system = make_system(spec, catalog)
+    faults = requirements.faults_of(spec, system, catalog.families)
+    requirements.check_words(spec, faults)
     if spec.workload in system.vocabularies:  # queues, where a system has its own
         spec = msgspec.structs.replace(spec, vocabulary=spec.workload)
     consistency = ConsistencyOptions.given(catalog.spec_for_builtins(spec))
@@ -287,15 +296,15 @@ def resolve(spec: TestSpec, catalog: Catalog) -> Test:
             raise UnknownName("bug", bug, system.bugs)
     not_installed = _not_installed(system, spec)
     substrate = _make_substrate(spec, catalog)
-    wanted_kinds = _wanted_kinds(spec, catalog)
+    wanted_kinds = _wanted_kinds(spec, faults)
     fault_model = fault_model_of(system, spec)
     available, reasons = abilities(
         catalog, substrate, excluded_faults(spec, system, substrate), fault_model
     )
-    _refuse_impossible(spec, catalog, available, reasons)
+    _refuse_impossible(spec, faults, available, reasons)
     requirements.refuse_impossible_words(spec, available, reasons)
     client_nodes = nodes_for_clients(spec, system)
-    requirements.refuse_missing(spec, system.admin_actions, client_nodes, data_files(system))
+    requirements.refuse_missing(spec, system, faults)
     waiting = requirements.moment_options(catalog.spec_for_builtins(spec), system, substrate)
     possible_kinds = wanted_kinds & available
     outside_model = frozenset(kind for kind in possible_kinds if kind not in fault_model)
@@ -308,9 +317,10 @@ def resolve(spec: TestSpec, catalog: Catalog) -> Test:
         workload=workload,
         system=system,
         substrate=substrate,
-        packages=partial(make_packages, own=catalog.families, waiting=waiting),
+        packages=partial(fault_packages, faults=faults, waiting=waiting),
         faults=(available & frozenset(fault_model)) | possible_kinds,
         outside=outside_model,
+        named=wanted_kinds.union(*(each.kinds for each in _scheduled(spec, faults))),
         serving=client_nodes,
         served_rest=RunOptions.of(catalog.spec_for_builtins(spec)).served_clients == "rest",
     )
@@ -371,11 +381,6 @@ def parts_of(spec: TestSpec, catalog: Catalog) -> Parts:
 def nodes_for_clients(spec: TestSpec, system: System) -> tuple[str, ...]:
     """The nodes to which clients are bound."""
     return tuple(system.client_nodes(spec))
-
-
-def data_files(system: System) -> tuple[str, ...]:
-    """The files with a node's data, as far as the system names them."""
-    return tuple(system.data_files)
 
 
 def further_nodes(spec: TestSpec, system: System) -> tuple[str, ...]:
@@ -493,27 +498,32 @@ def _check_topology(spec: TestSpec) -> None:
         )
 
 
-def _wanted_kinds(spec: TestSpec, catalog: Catalog) -> frozenset[Fault]:
+def _wanted_kinds(spec: TestSpec, faults: FaultSet) -> frozenset[Fault]:
     from splitbrain.runner import faults as requirements
 
     kinds: set[Fault] = set()
     for name in spec.nemesis:
-        if name not in catalog.nemeses:
-            names = [*catalog.nemeses, "all", "none"]
+        if name not in faults.nemeses:
+            names = [*faults.nemeses, "all", "none"]
             raise UnknownName("fault", name, names, loaded=spec.load)
-        kinds |= catalog.nemeses[name]
+        kinds |= faults.nemeses[name].kinds
     return frozenset(kinds | {Fault.ONE_WAY} if requirements.wants_one_way(spec) else kinds)
 
 
+def _scheduled(spec: TestSpec, faults: FaultSet) -> list[type[FaultInjector]]:
+    """The injector of each scheduled start or stop."""
+    names = (fault.f.partition("-")[2] for fault in spec.schedule)
+    return [faults.injectors[name] for name in names if name in faults.injectors]
+
+
 _NO_MOUNTS = "its disks cannot fail or lose anything; use --on local"
-_NEEDS_PARTITION = frozenset({Fault.BIT_FLIP, Fault.TRUNCATE})
 
 
 def abilities(
     catalog: Catalog,
     substrate: Substrate,
     excluded: Mapping[Fault, str],
-    model: Collection[Fault] = _NEEDS_PARTITION,
+    model: Collection[Fault] = DATA_FAULTS,
 ) -> tuple[frozenset[Fault], Mapping[Fault, str]]:
     """The kinds of faults that a test can have on a substrate, and for each other kind the reason.
 
@@ -526,8 +536,11 @@ def abilities(
         model: the system's fault model.  Kinds in it that damage data need partitions, as the damaged
             node is isolated.
     """
+    from splitbrain.runner.faults import bundled_faults, plugin_faults  # loads asyncio
+
+    nemeses = (*bundled_faults("").nemeses.values(), *plugin_faults(catalog.families).values())
     # ONE_WAY is a shape of partitions, not a kind of any nemesis.
-    known_kinds = frozenset({Fault.ONE_WAY}).union(*catalog.nemeses.values())
+    known_kinds = frozenset({Fault.ONE_WAY}).union(*(each.kinds for each in nemeses))
     available = (substrate.supports & known_kinds) - excluded.keys()
     reasons = dict.fromkeys(Fault, "this version has no fault of that kind")
     reasons |= dict.fromkeys(known_kinds, "it cannot be injected there")
@@ -537,7 +550,7 @@ def abilities(
     }
     reasons |= {**substrate.missing, **excluded}
     if Fault.PARTITION not in available:
-        dependents = _NEEDS_PARTITION.intersection(model)
+        dependents = DATA_FAULTS.intersection(model)
         reasons |= dict.fromkeys(dependents, reasons[Fault.PARTITION])
         available -= dependents
     return available, {
@@ -558,7 +571,7 @@ def excluded_faults(
 
 
 def _refuse_impossible(
-    spec: TestSpec, catalog: Catalog, available: frozenset[Fault], reasons: Mapping[Fault, str]
+    spec: TestSpec, faults: FaultSet, available: frozenset[Fault], reasons: Mapping[Fault, str]
 ) -> None:
     """Refuse a topology without delays, impossible scheduled faults, and nemeses with no possible kind.
 
@@ -570,18 +583,17 @@ def _refuse_impossible(
             "between its nodes cannot be delayed; leave it out"
         )
     for name in spec.nemesis:
-        kinds = catalog.nemeses[name]
+        kinds = faults.nemeses[name].kinds
         if kinds and not kinds & available:
             reason = reasons[min(kinds)]
             raise Unsupported(f"fault {name!r} is not possible on {spec.substrate}: {reason}")
-    plugin_faults = {fault for family in catalog.families.values() for fault in family.faults}
-    start_names = [f"start-{name}" for name in (*nemesis.schedulable(), *sorted(plugin_faults))]
     for fault in spec.schedule:
-        fault_name = fault.f.partition("-")[2]
-        if f"start-{fault_name}" not in start_names and fault.f != "heal-all":
+        injector = faults.injectors.get(fault.f.partition("-")[2])
+        if injector is None and fault.f != "heal-all":
+            start_names = [f"start-{name}" for name in faults.injectors]
             raise UnknownName("scheduled fault", fault.f, start_names, loaded=spec.load)
-        if fault_name in Fault._value2member_map_ and Fault(fault_name) not in available:
-            reason = reasons[Fault(fault_name)]
+        if injector and injector.kind and injector.kind not in available:
+            reason = reasons[injector.kind]
             raise Unsupported(f"scheduled fault {fault.f!r} on {spec.substrate}: {reason}")
 
 
@@ -612,9 +624,9 @@ def inside_model(
     if len(spec.nodes) == 1:
         inside_kinds -= BETWEEN_NODES
     if packages is None:
-        packages = {
-            name: family.kinds for name, family in nemesis.described().items() if family.in_all
-        }
+        from splitbrain.runner.faults import bundled_faults  # loads asyncio
+
+        packages = {name: bundled_faults("").nemeses[name].kinds for name in ALL}
     return tuple(name for name, kinds in packages.items() if kinds & inside_kinds)
 
 
@@ -648,8 +660,8 @@ def load(paths: Iterable[str], catalog: Catalog) -> Catalog:
                 ):
                     raise PluginError(path, line, f"NEMESES[{name!r}] has no frozenset faults")
             if table == "nemeses":
-                changes["families"] = {**catalog.families, **entries}
-                entries = {name: frozenset[Fault]() for name in entries}
+                catalog = with_faults(catalog, entries)
+                continue
             if table == "options":
                 entries = {
                     name: _as_option(name, declared, catalog)
@@ -665,6 +677,19 @@ def load(paths: Iterable[str], catalog: Catalog) -> Catalog:
         catalog = msgspec.structs.replace(catalog, loaded=(*catalog.loaded, path), **changes)
     overridden = frozenset(own_names["options"]) - FIRST
     return _hide_overridden(catalog, own_names, overridden) if overridden else catalog
+
+
+def with_faults(catalog: Catalog, entries: Mapping[str, Any]) -> Catalog:
+    """The catalog with the entries of a plugin's ``NEMESES``."""
+    if not entries:
+        return catalog
+    from splitbrain.runner.faults import plugin_faults  # loads asyncio
+
+    kinds = {name: fault.kinds for name, fault in plugin_faults(entries).items()}
+    nemeses = ChainMap(kinds, catalog.nemeses)  # type: ignore[arg-type]
+    return msgspec.structs.replace(
+        catalog, nemeses=nemeses, families={**catalog.families, **entries}
+    )
 
 
 def _file_checker(path: str, name: str, make: Factory) -> Factory:

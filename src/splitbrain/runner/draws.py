@@ -12,21 +12,14 @@ from collections.abc import Mapping
 
 import msgspec
 
+from splitbrain.contracts.fault import DATA_FAULTS
 from splitbrain.contracts.shared_options import TestbedOptions
 from splitbrain.contracts.spec import Scalar, TestSpec
 from splitbrain.contracts.system import Choices, System
 from splitbrain.env.random import Random
-from splitbrain.errors import Unsupported
-from splitbrain.nemesis import described
-from splitbrain.nemesis.rotation import OVERLAPPING
-from splitbrain.runner.catalog import (
-    Catalog,
-    inside_model,
-    make_system,
-    make_workload,
-    nodes_for_clients,
-)
-from splitbrain.runner.faults import refuse_missing
+from splitbrain.nemesis.rotation import RotationOptions
+from splitbrain.runner.catalog import Catalog, inside_model, make_system, make_workload
+from splitbrain.runner.faults import Faults, bundled_faults
 from splitbrain.substrates.local.testbed import LocalOptions
 
 _SAMPLE_SIZE = 2
@@ -43,14 +36,12 @@ def with_draws(spec: TestSpec, catalog: Catalog) -> TestSpec:
     """
     system = make_system(spec, catalog)
     draw_options = system.draws
-    if (
-        draw_options is None
-        or catalog.spec_for_builtins(spec).options.get("rotation", "waves") not in OVERLAPPING
-    ):
+    rotation = RotationOptions.of(catalog.spec_for_builtins(spec), rotation="waves")
+    if draw_options is None or not rotation.in_waves:
         return spec
     spec = msgspec.structs.replace(spec, vocabulary=make_workload(spec, catalog).vocabulary)
     drawn_options: Mapping[str, Scalar] = {
-        "rotation": "waves",
+        **RotationOptions.named(rotation="waves"),
         **_link_options(spec),
         **draw_options(spec),
     }
@@ -60,20 +51,13 @@ def with_draws(spec: TestSpec, catalog: Catalog) -> TestSpec:
         if name not in catalog.overridden_options
     }
     spec = msgspec.structs.replace(spec, options={**drawn_options, **spec.options})
-    described_faults = [
-        described()[name]
-        for name in possible_faults(spec, catalog, system)
-        if described()[name].in_waves or described()[name].in_sample
-    ]
-    added_faults = sorted(
-        (family.in_waves, family.name) for family in described_faults if family.in_waves
-    )
-    candidates = sorted(
-        (family.in_sample, family.name) for family in described_faults if family.in_sample
-    )
+    own = bundled_faults(system.faults_of).system
+    possible = possible_faults(spec, catalog, system)
+    added_faults = [name for name in own.wave_faults if name in possible]
+    candidates = [name for name in own.sampled_faults if name in possible]
     stream = Random(spec.seed).child("draws").stream("sides")
     added_faults += stream.sample(candidates, min(_SAMPLE_SIZE, len(candidates)))
-    names = dict.fromkeys((*spec.nemesis, *(name for _, name in added_faults)))
+    names = dict.fromkeys((*spec.nemesis, *added_faults))
     return msgspec.structs.replace(spec, nemesis=tuple(names))
 
 
@@ -87,18 +71,20 @@ def _link_options(spec: TestSpec) -> Mapping[str, Scalar]:
     return TestbedOptions.named(link_jitter_ms=choices.choice("link-jitter-ms", _JITTERS_MS))
 
 
-def possible_faults(spec: TestSpec, catalog: Catalog, system: System) -> tuple[str, ...]:
-    """The faults of ``--nemesis`` that the test can have, inside the system's fault model."""
-    return tuple(name for name in described() if _is_possible(name, spec, catalog, system))
+def possible_faults(spec: TestSpec, catalog: Catalog, system: System) -> Faults:
+    """The bundled faults that the test can have, inside the system's fault model.
 
-
-def _is_possible(name: str, spec: TestSpec, catalog: Catalog, system: System) -> bool:
-    kinds = catalog.nemeses[name]
-    if kinds and not inside_model(spec, catalog, {name: kinds}, system=system):
-        return False
-    single_fault_spec = msgspec.structs.replace(spec, nemesis=(name,), schedule=())
-    try:
-        refuse_missing(single_fault_spec, system.admin_actions, nodes_for_clients(spec, system))
-    except Unsupported:
-        return False
-    return True
+    Faults that damage data are left out: a test has them only if it names them.
+    """
+    # A system without faults of its own may offer the admin actions that another one's faults use.
+    borrows = system.admin_actions and not system.faults_of
+    nemeses = bundled_faults(None if borrows else system.faults_of).nemeses
+    kinds = {name: fault.kinds for name, fault in nemeses.items()}
+    inside = inside_model(spec, catalog, kinds, system=system)
+    return {
+        name: fault
+        for name, fault in nemeses.items()
+        if (name in inside or not fault.kinds)
+        and fault.kind not in DATA_FAULTS
+        and not fault.missing(spec, system)
+    }

@@ -37,10 +37,11 @@ from splitbrain.errors import BadOperation, RequestError, UnknownName
 from splitbrain.history.history import History
 from splitbrain.history.independent import may_be_tuples
 from splitbrain.history.op import NEMESIS
-from splitbrain.nemesis import described, schedulable
-from splitbrain.nemesis.rotation import OVERLAPPING, required_faults
+from splitbrain.nemesis.rotation import RotationOptions
 from splitbrain.results.bands import left_out_counts
 from splitbrain.runner.catalog import Catalog, Parts
+from splitbrain.runner.faults import faults_of
+from splitbrain.runner.limits import enforced
 
 EXIT_CODES: dict[Verdict, int] = {"valid": 0, "invalid": 1, "unknown": 3}
 _WORST_FIRST = (1, 4, 2, 3, 0)
@@ -63,11 +64,12 @@ def worst_exit(codes: list[int]) -> int:
 def expectation(parts: Parts) -> Expectation:
     """What a run must show for a verdict of valid."""
     spec, workload, system = parts.spec, parts.workload, parts.system
-    bundled_packages = {
-        fault: name for name, family in described().items() for fault in family.members
-    }
-    plugin_packages = {
-        fault: name for name, f in parts.catalog.families.items() for fault in f.faults
+    faults = faults_of(spec, system, parts.catalog.families)
+    packages = {
+        fault: name
+        for name, nemesis in faults.nemeses.items()
+        if nemesis.members or name in parts.catalog.families
+        for fault in nemesis.faults
     }
     options = parts.catalog.spec_for_builtins(spec).options
     functions, workers = workload.functions, frozenset(range(spec.concurrency))
@@ -79,8 +81,8 @@ def expectation(parts: Parts) -> Expectation:
         functions=functions,
         answers=workload.answers | {UNDECODABLE},
         faults=spec.nemesis,
-        required=required_faults(options),
-        awaited=frozenset(name for name, family in schedulable().items() if family.slowness),
+        required=RotationOptions.of(options).required,
+        awaited=frozenset(name for name, fault in faults.injectors.items() if fault.slowness),
         scheduled=tuple(
             dict.fromkeys(
                 fault.f.removeprefix("start-")
@@ -89,7 +91,7 @@ def expectation(parts: Parts) -> Expectation:
             )
         ),
         left_out=left_out_counts(spec.left_out),
-        packages={**bundled_packages, **plugin_packages},
+        packages=packages,
         recovery_s=3 * system.election_timeout_s(spec),
         answered_share=float(options.get("answered-share", 0.9)),
         unproven_share=float(options.get("unproven-share", 0.2)),
@@ -98,7 +100,7 @@ def expectation(parts: Parts) -> Expectation:
         ends=bool(options.get("require-recovery", False)),
         nodes=spec.nodes,
         bound=bool(system.bound),
-        waves=options.get("rotation") in OVERLAPPING,
+        waves=RotationOptions.of(options).in_waves,
     )
 
 

@@ -12,7 +12,7 @@ from splitbrain.checkers.verdict import Result
 from splitbrain.contracts.system import explanation_of, fault_model_of, with_defaults
 from splitbrain.errors import HostError
 from splitbrain.history.history import History
-from splitbrain.nemesis import schedulable
+from splitbrain.nemesis.base import FaultSet
 from splitbrain.results.anomalies import findings, pick
 from splitbrain.results.bands import bands_of
 from splitbrain.results.logs import LogLine, log_lines_around, started_wall_ns
@@ -21,6 +21,8 @@ from splitbrain.results.report.roles import leader_terms
 from splitbrain.results.runs import StoredRun
 from splitbrain.results.text import clock
 from splitbrain.runner.catalog import Parts
+from splitbrain.runner.cause import cause_of
+from splitbrain.runner.faults import faults_of
 from splitbrain.runner.specify import rerun_command
 
 
@@ -52,6 +54,7 @@ def cause_of(run: StoredRun, result: Result, parts: Parts) -> str:
 
 def write_run_report(run: StoredRun, result: Result, parts: Parts, path: Path) -> None:
     """Write the report of a run; this never changes the verdict."""
+    faults = faults_of(parts.spec, parts.system, parts.catalog.families)
     data = ReportData(
         result=result,
         spec=run.spec,
@@ -63,9 +66,9 @@ def write_run_report(run: StoredRun, result: Result, parts: Parts, path: Path) -
         answers=parts.workload.answers,
         replica_nodes=with_defaults(parts.system).replica_nodes,
         notes=run.notes,
-        legend={name: family.legend for name, family in schedulable().items()},
+        legend={name: each.legend for name, each in faults.injectors.items() if each.legend},
         facts={
-            **_facts(parts, run.path),
+            **_facts(parts, faults, run.path),
             "server": run.server,
             **_ci_facts(run),
             "cause": cause_of(run, result, parts),
@@ -106,13 +109,13 @@ def _ci_facts(run: StoredRun) -> Mapping[str, str]:
     return {name: text for name, text in facts.items() if text}
 
 
-def _facts(parts: Parts, path: Path) -> Mapping[str, Any]:
+def _facts(parts: Parts, faults: FaultSet, path: Path) -> Mapping[str, Any]:
     from splitbrain.nemesis.faults.clock import beyond_size
 
     spec, system = parts.spec, parts.system
     model = fault_model_of(system, spec)
     nemesis_kinds = {
-        name: parts.catalog.nemeses.get(name, frozenset()) for name in spec.nemesis
+        name: faults.nemeses[name].kinds for name in spec.nemesis if name in faults.nemeses
     }
     # The system's own faults have no kind: every fault model includes them.
     outside_model = [

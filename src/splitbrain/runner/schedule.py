@@ -41,17 +41,15 @@ from splitbrain.errors import (
 )
 from splitbrain.history.foreign_json import entries
 from splitbrain.history.text import read_utf8
-from splitbrain.nemesis import schedulable
-from splitbrain.nemesis.base import LEAST_NODES, ROLES
 from splitbrain.nemesis.faults.partition import (
-    FOUR_NODE_SHAPES,
+    CLIENT,
     ONE_WAY_SHAPES,
-    SHAPES,
     explicit_cut,
 )
 from splitbrain.nemesis.moments import MOMENT_PARAMETERS, can_strike, moments, names_of
 from splitbrain.results.runs import read_spec
 from splitbrain.runner.catalog import Catalog, abilities, excluded_faults
+from splitbrain.runner.faults import MIN_NODES, fault_name, faults_of, roles_and_shapes
 
 
 class Entry(msgspec.Struct, frozen=True, kw_only=True):
@@ -239,8 +237,6 @@ _SIZES: Mapping[str, Fault] = {
 }
 """Parameters that any fault of links may have; a value above 0 needs this kind of fault."""
 
-_KINDS = frozenset(Fault)
-_CLIENT = "client"
 _POSITIONS_MAX = 8
 
 
@@ -260,16 +256,8 @@ def fit_schedule(
         Unsupported: some faults are not possible here; the error names all of them with their lines.
     """
     spec = test.spec
-    plugin_faults = frozenset(
-        fault for family in catalog.families.values() for fault in family.faults
-    )
-    _refuse_malformed(
-        schedule,
-        spec.nodes,
-        plugin_faults,
-        test.system.admin_actions,
-        moments(test.system.places),
-    )
+    checker = _Checker(schedule, test, catalog)
+    checker.refuse_malformed()
     can_wait = can_strike(test.system, test.substrate)
     if not can_wait:
         schedule = _at_known_times(schedule)
@@ -284,14 +272,10 @@ def fit_schedule(
     omitted_ids: set[str] = set()
     for entry in schedule.entries:
         fault = entry.fault
-        missing_ability = (
-            None
-            if _fault_name(fault) in plugin_faults
-            else _missing_ability(fault, spec.nodes, possible_kinds, missing_reasons)
-        )
+        missing_ability = checker.missing_ability(fault, possible_kinds, missing_reasons)
         if "at" in fault.parameters and not can_wait:
             missing_ability = (
-                f"{_fault_name(fault)} at a moment",
+                f"{fault_name(fault)} at a moment",
                 "only simulated nodes show it in time",
             )
         is_start = fault.f.startswith("start-")
@@ -338,10 +322,6 @@ def _at_known_times(schedule: Schedule) -> Schedule:
     return msgspec.structs.replace(schedule, entries=_sort_by_time(entries))
 
 
-def _fault_name(fault: ScheduledFault) -> str:
-    return fault.f.partition("-")[2]
-
-
 def _unsupported(
     schedule: Schedule, spec: TestSpec, left_out: list[tuple[Entry, LeftOut]]
 ) -> Unsupported:
@@ -375,146 +355,129 @@ def _position_text(schedule: Schedule, positions: list[int]) -> str:
     return f"{noun}{'' if len(positions) == 1 else 's'} {shown}{more}"
 
 
-# --- what is not possible here --------------------------------------------------------------------
+class _Checker:
+    """Checks the entries of a schedule against one test.
+
+    Of a plugin's fault only the declared requirements are checked: the meaning of its targets and
+    parameters is its own.
+    """
+
+    def __init__(self, schedule: Schedule, test: Test, catalog: Catalog) -> None:
+        self._schedule, self._nodes, self._system = schedule, test.spec.nodes, test.system
+        spec = msgspec.structs.replace(test.spec, schedule=schedule.faults)
+        self._faults = faults_of(spec, test.system, catalog.families)
+        self._plugin_faults = {
+            name for each in catalog.families.values() for name in each.faults
+        }
+
+    def refuse_malformed(self) -> None:
+        """Raise an error for the first malformed entry; it names the positions of the others."""
+        problems = [
+            (entry.position, problem)
+            for entry in self._schedule.entries
+            if entry.fault.f != "heal-all"
+            for problem in self._problems(entry.fault)
+        ]
+        if not problems:
+            return
+        position, problem = min(problems, key=itemgetter(0))
+        if other_positions := sorted({other for other, _ in problems} - {position}):
+            problem += f" (and {_position_text(self._schedule, other_positions)} too)"
+        raise self._schedule.malformed(position, problem)
+
+    def _problems(self, fault: ScheduledFault) -> Iterator[str]:
+        name, parameters, nodes = fault_name(fault), fault.parameters, self._nodes
+        injector = self._faults.injectors.get(name)
+        if injector is None or fault.f.startswith("heal-"):
+            starts = [f"start-{known}" for known in self._faults.injectors]
+            yield str(UnknownName("scheduled fault", fault.f, starts))
+            return
+        at, known_moments = parameters.get("at", ()), moments(self._system.places)
+        for moment in names_of(at) if isinstance(at, str | list | tuple) else (repr(at),):
+            if known_moments and moment not in known_moments:
+                yield str(UnknownName("moment", str(moment), known_moments))
+        if fault.f.startswith("stop-") and injector.one_shot:
+            yield f"{fault.f}: {name} is over at once and has no stop"
+        if name not in self._plugin_faults:
+            targets = [target for target in fault.targets if target not in nodes]
+            roles, _ = roles_and_shapes(self._faults.system, targets)
+            for target in targets:
+                if target not in roles:
+                    yield str(UnknownName("node", target, [*nodes, *roles]))
+            yield from self._parameter_problems(name, parameters)
+        if fault.f.startswith("start-"):
+            yield from _number_problems(name, parameters, injector.required_parameters)
+
+    def _parameter_problems(self, name: str, parameters: Mapping[str, Any]) -> Iterator[str]:
+        if name == "partition":
+            yield from self._partition_problems(parameters)
+            return
+        yield from _link_problems(parameters, self._nodes)
+        given_sizes = [size for size in (*_SIZES, "where") if size in parameters]
+        yield from _number_problems(name, parameters, given_sizes)
+        if name == "admin":
+            action, to = str(parameters.get("action", "status")), parameters.get("to")
+            if action not in self._system.admin_actions:
+                yield str(UnknownName("admin action", action, self._system.admin_actions))
+            if to is not None and to not in self._nodes:
+                yield str(UnknownName("node", str(to), self._nodes))
+
+    def _partition_problems(self, parameters: Mapping[str, Any]) -> Iterator[str]:
+        try:
+            cut = explicit_cut(parameters, self._nodes)
+        except HarnessError as error:
+            yield str(error)
+            return
+        if cut is None and (shape := parameters.get("shape")) is not None:
+            _, shapes = roles_and_shapes(self._faults.system, [str(shape)])
+            if shape not in shapes:
+                yield str(UnknownName("partition shape", str(shape), shapes))
+
+    def missing_ability(
+        self,
+        fault: ScheduledFault,
+        possible_kinds: frozenset[Fault],
+        reasons: Mapping[Fault, str],
+    ) -> tuple[str, str] | None:
+        """What is missing here for a well-formed fault, and what would help; None if it is possible."""
+        name, nodes = fault_name(fault), self._nodes
+        kinds = set() if fault.f == "heal-all" else set(self._faults.injectors[name].kinds)
+        words: list[str] = []
+        if name not in self._plugin_faults:
+            kinds |= _kinds_of_parameters(fault, nodes)
+            words += fault.targets
+        if name == "partition" and "cut" not in fault.parameters:
+            words.append(str(fault.parameters.get("shape", "")))
+        for kind in sorted(kinds - possible_kinds):
+            return kind.value, reasons[kind]
+        for word in words:
+            if word not in nodes and len(nodes) < MIN_NODES.get(word, 1):
+                why = (
+                    f"it needs {MIN_NODES[word]} nodes or more, and this test has {len(nodes)}"
+                )
+                return f"{name} {word}", why
+        return None
 
 
-def _missing_ability(
-    fault: ScheduledFault,
-    nodes: tuple[str, ...],
-    possible_kinds: frozenset[Fault],
-    missing_reasons: Mapping[Fault, str],
-) -> tuple[str, str] | None:
-    """What is missing here for a fault, and what would help; None if the fault is possible."""
-    for kind in sorted(_needs(fault, nodes) - possible_kinds):
-        return kind.value, missing_reasons[kind]
-    min_nodes = {**LEAST_NODES, **dict.fromkeys(FOUR_NODE_SHAPES, 4)}
-    words = list(fault.targets)
-    if _fault_name(fault) == "partition" and "cut" not in fault.parameters:
-        words.append(str(fault.parameters.get("shape", "")))
-    for word in words:
-        if word not in nodes and len(nodes) < min_nodes.get(word, 1):
-            why = f"it needs {min_nodes[word]} nodes or more, and this test has {len(nodes)}"
-            return f"{_fault_name(fault)} {word}", why
-    return None
-
-
-def _needs(fault: ScheduledFault, nodes: tuple[str, ...]) -> frozenset[Fault]:
-    """The kinds of faults that a well-formed scheduled fault needs."""
-    word, parameters = _fault_name(fault), fault.parameters
-    kinds = {Fault(word)} if word in _KINDS else set()
-    links: tuple[tuple[str, str], ...] = ()
-    if word == "partition":
+def _kinds_of_parameters(fault: ScheduledFault, nodes: tuple[str, ...]) -> set[Fault]:
+    """The kinds of faults that the parameters of a bundled fault need, besides its own kind."""
+    parameters, kinds = fault.parameters, set[Fault]()
+    if fault_name(fault) == "partition":
         cut = explicit_cut(parameters, nodes)
         links = cut or ()
         one_way = (
             cut is None and not fault.targets and parameters.get("shape") in ONE_WAY_SHAPES
         )
-        if one_way or any((j, i) not in set(links) for i, j in links):
+        if one_way or any((j, i) not in links for i, j in links):
             kinds.add(Fault.ONE_WAY)
     else:
         links = tuple((i, j) for i, j in parameters.get("links") or ())
         kinds.update(kind for name, kind in _SIZES.items() if parameters.get(name, 0) > 0)
         if parameters.get("clients"):
             kinds.add(Fault.CLIENT_LINKS)
-    if any(_CLIENT in link for link in links):
+    if any(CLIENT in link for link in links):
         kinds.add(Fault.CLIENT_LINKS)
-    return frozenset(kinds)
-
-
-# --- malformed faults --------------------------------------------------------------------------
-
-
-def _refuse_malformed(
-    schedule: Schedule,
-    nodes: tuple[str, ...],
-    plugin_faults: frozenset[str],
-    admin_actions: Collection[str],
-    known_moments: Collection[str],
-) -> None:
-    """Raise an error for the first malformed entry; it names the positions of the others."""
-    problems = [
-        (entry.position, problem)
-        for entry in schedule.entries
-        for problem in _problems(
-            entry.fault, nodes, plugin_faults, admin_actions, known_moments
-        )
-    ]
-    if not problems:
-        return
-    position, problem = min(problems, key=itemgetter(0))
-    other_positions = sorted({other for other, _ in problems} - {position})
-    if other_positions:
-        problem += f" (and {_position_text(schedule, other_positions)} too)"
-    raise schedule.malformed(position, problem)
-
-
-def _problems(
-    fault: ScheduledFault,
-    nodes: tuple[str, ...],
-    plugin_faults: frozenset[str],
-    admin_actions: Collection[str],
-    known_moments: Collection[str],
-) -> Iterator[str]:
-    fault_name = _fault_name(fault)
-    functions = {f"start-{name}" for name in (*schedulable(), *plugin_faults)}
-    if fault.f == "heal-all":
-        return
-    if f"start-{fault_name}" not in functions or fault.f.startswith("heal-"):
-        yield str(UnknownName("scheduled fault", fault.f, functions))
-        return
-    moment_names = fault.parameters.get("at", ())
-    for name in (
-        names_of(moment_names)
-        if isinstance(moment_names, str | list | tuple)
-        else (repr(moment_names),)
-    ):
-        if known_moments and name not in known_moments:
-            yield str(UnknownName("moment", str(name), known_moments))
-    if fault_name in plugin_faults:
-        return  # the plug-in checks its targets and parameters
-    if fault.f.startswith("stop-") and schedulable()[fault_name].once:
-        yield f"{fault.f}: {fault_name} is over at once and has no stop"
-    for target in fault.targets:
-        if target not in nodes and target not in ROLES:
-            yield str(UnknownName("node", target, [*nodes, *ROLES]))
-    yield from _parameter_problems(fault_name, fault, nodes, admin_actions)
-
-
-def _parameter_problems(
-    fault_name: str,
-    fault: ScheduledFault,
-    nodes: tuple[str, ...],
-    admin_actions: Collection[str],
-) -> Iterator[str]:
-    parameters = fault.parameters
-    if fault_name == "partition":
-        yield from _partition_problems(parameters, nodes)
-        return
-    yield from _link_problems(parameters, nodes)
-    given_sizes = [name for name in (*_SIZES, "where") if name in parameters]
-    yield from _number_problems(fault_name, parameters, given_sizes)
-    if fault.f.startswith("start-"):
-        yield from _number_problems(
-            fault_name, parameters, schedulable()[fault_name].required_parameters
-        )
-    if fault_name == "admin":
-        action = str(parameters.get("action", "status"))
-        if action not in admin_actions:
-            yield str(UnknownName("admin action", action, admin_actions))
-        to = parameters.get("to")
-        if to is not None and to not in nodes:
-            yield str(UnknownName("node", str(to), nodes))
-
-
-def _partition_problems(parameters: Mapping[str, Any], nodes: tuple[str, ...]) -> Iterator[str]:
-    try:
-        cut = explicit_cut(parameters, nodes)
-    except HarnessError as error:
-        yield str(error)
-        return
-    shape = parameters.get("shape")
-    if cut is None and shape is not None and shape not in SHAPES:
-        yield str(UnknownName("partition shape", str(shape), SHAPES))
+    return kinds
 
 
 def _link_problems(parameters: Mapping[str, Any], nodes: tuple[str, ...]) -> Iterator[str]:
@@ -526,17 +489,17 @@ def _link_problems(parameters: Mapping[str, Any], nodes: tuple[str, ...]) -> Ite
     except msgspec.ValidationError:
         yield f'links is {given!r}; its form is [["n1", "n2"], ...]'
         return
-    link_ends = (*nodes, _CLIENT)
+    link_ends = (*nodes, CLIENT)
     for end in dict.fromkeys(end for link in links for end in link):
         if end not in link_ends:
             yield str(UnknownName("node in links", end, link_ends))
 
 
 def _number_problems(
-    fault_name: str, parameters: Mapping[str, Any], names: Collection[str]
+    fault: str, parameters: Mapping[str, Any], names: Collection[str]
 ) -> Iterator[str]:
     for name in names:
         value = parameters.get(name)
         if isinstance(value, bool) or not isinstance(value, int | float):
             problem = f"is {value!r}" if name in parameters else "is missing"
-            yield f"{fault_name}: {name} {problem}; a number is needed"
+            yield f"{fault}: {name} {problem}; a number is needed"

@@ -15,7 +15,7 @@ from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import System
 from splitbrain.errors import RequestError
-from splitbrain.nemesis.rotation import required_faults
+from splitbrain.nemesis.rotation import RotationOptions
 from splitbrain.runner.catalog import Catalog, further_nodes, inside_model, make_system, resolve
 from splitbrain.substrates.docker.options import DockerOptions
 from splitbrain.substrates.ssh.options import SshOptions
@@ -78,11 +78,13 @@ def make_spec(settings: Mapping[str, Any], catalog: Catalog) -> TestSpec:
     if "all" in faults:
         named_faults = tuple(name for name in faults if name != "all")
         spec, possible_faults = _all_faults(spec, catalog, system)
-        required_option = {"required-faults": ",".join(named_faults) or "none"}
+        required_option = RotationOptions.named(
+            required_faults=",".join(named_faults) or "none"
+        )
         spec = msgspec.structs.replace(spec, options={**required_option, **spec.options})
         faults = possible_faults + named_faults
     spec = msgspec.structs.replace(spec, nemesis=tuple(dict.fromkeys(faults)))
-    for name in required_faults(spec.options) or ():
+    for name in RotationOptions.of(spec).required or ():
         if name not in spec.nemesis:
             raise RequestError(
                 f"option required-faults names {name}, which is not among the faults of --nemesis"

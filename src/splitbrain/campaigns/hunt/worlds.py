@@ -18,8 +18,7 @@ from splitbrain.contracts.spec import Scalar, TestSpec
 from splitbrain.contracts.system import Choices, System
 from splitbrain.env.random import Random
 from splitbrain.errors import RequestError, UnknownName, Unsupported
-from splitbrain.nemesis import described
-from splitbrain.nemesis.bundled import HAND_OVER
+from splitbrain.nemesis.base import FaultInjector
 from splitbrain.nemesis.moments import moments
 from splitbrain.runner.catalog import (
     Catalog,
@@ -29,6 +28,7 @@ from splitbrain.runner.catalog import (
     resolve,
 )
 from splitbrain.runner.draws import possible_faults, with_draws
+from splitbrain.runner.faults import bundled_faults
 from splitbrain.runner.specify import faults_of, make_spec, options_of, with_checks
 from splitbrain.substrates.sim.knobs import drawn_world
 
@@ -143,8 +143,6 @@ _DRIVER_SHAPES = "isolate-pd-leader,isolate-pds,isolate-leader"
 _STALENESS_BOUND_S = 600.0
 """How old stale reads may be: a replica may lag for as long as a fault lasts."""
 _CLOCKS = frozenset({"clock-jump", "clock-strobe", "clock-drift", "clock"})
-_PERMANENT_KILL = "replace-store"
-"""Kills a store for good; only clusters with at least three replicas survive that."""
 _CLIENT_OPTIONS: Mapping[str, Mapping[str, tuple[Scalar, ...]]] = {
     "kv": {"keys": (1, 3, 6), "key-skew": (0.0, 2.0), "read-share": (0.2, 0.5, 0.8)},
     "txn": {
@@ -230,14 +228,12 @@ def draw_world(
     spec = with_checks(spec, target)
     spec = msgspec.structs.replace(spec, nodes=spec.nodes + further_nodes(spec, target))
     election_s = target.election_timeout_s(spec)
-    faults = possible_faults(spec, catalog, target)
-    replicas = int(spec.options.get("replicas", 3))
-    excluded_faults = {_PERMANENT_KILL} if replicas < 3 else set()
-    if replicas == 1:  # nobody could take over
-        excluded_faults |= {
-            name for name, fault in described().items() if HAND_OVER[0] in fault.caused_moments
-        }
-    faults = tuple(fault for fault in faults if fault not in excluded_faults)
+    unsuitable = bundled_faults(target.faults_of).system.unsuitable(spec)
+    faults = {
+        name: fault
+        for name, fault in possible_faults(spec, catalog, target).items()
+        if name not in unsuitable
+    }
     interval_s = round(choices.choice("interval", _INTERVALS_T) * election_s, 3)
     if "replicas" in str(spec.options.get("check")):
         replica_options = {
@@ -246,15 +242,10 @@ def draw_world(
         }
         spec = msgspec.structs.replace(spec, options={**spec.options, **replica_options})
     classes: dict[str, list[str]] = {}
-    grouped_faults = {
-        member
-        for fault in faults
-        if fault in described()
-        for member in described()[fault].members
-    }
+    grouped_faults = {member.name for fault in faults.values() for member in fault.members}
     for fault in faults:
         if fault not in grouped_faults:
-            classes.setdefault(_class_of(fault), []).extend(
+            classes.setdefault(_class_of(faults[fault]), []).extend(
                 [fault] * _FAULT_WEIGHTS.get(fault, 1)
             )
     drawn_faults = [
@@ -276,7 +267,9 @@ def draw_world(
     max_rate_hz = _OPERATIONS.get(spec.vocabulary, 600) / time_limit_s
     return msgspec.structs.replace(
         spec,
-        options=_with_caused_moments(spec.options, nemesis, choices, target),
+        options=_with_caused_moments(
+            spec.options, [faults[name] for name in nemesis], choices, target
+        ),
         nemesis=nemesis,
         rate_hz=min(spec.rate_hz, round(max_rate_hz, 1)),
         time_limit_s=time_limit_s,
@@ -318,7 +311,10 @@ def _client_options(spec: TestSpec, choices: Choices) -> dict[str, Scalar]:
 
 
 def _with_caused_moments(
-    options: Mapping[str, Scalar], faults: Sequence[str], choices: Choices, target: System
+    options: Mapping[str, Scalar],
+    faults: Sequence[type[FaultInjector]],
+    choices: Choices,
+    target: System,
 ) -> Mapping[str, Scalar]:
     """If faults wait for a few moments only: those that the world's own changes cause.
 
@@ -327,41 +323,34 @@ def _with_caused_moments(
     """
     existing_moments = frozenset(moments(target.places))
     is_foreign_system = all(
-        existing_moments.isdisjoint(fault.caused_moments) for fault in described().values()
+        existing_moments.isdisjoint(fault.caused_moments)
+        for fault in bundled_faults(target.faults_of).nemeses.values()
     )
     if "at" not in options or options.get("shapes") == _NEXT_LEADER or is_foreign_system:
         return options
-    descriptions = [described()[fault] for fault in faults if fault in described()]
     caused_moments = [
-        name
-        for fault in descriptions
-        for name in fault.caused_moments
-        if name in existing_moments
+        name for fault in faults for name in fault.caused_moments if name in existing_moments
     ]
     if not caused_moments:
         return {name: value for name, value in options.items() if name != "at"}
     chosen_moments = choices.sample(
         "brought", tuple(dict.fromkeys(caused_moments)), 1, max(_HALFWAY_COUNTS)
     )
-    preferred_moments = (name for fault in descriptions for name in fault.preferred_moments)
+    preferred_moments = (name for fault in faults for name in fault.preferred_moments)
     return {**options, "at": ",".join(dict.fromkeys((*chosen_moments, *preferred_moments)))}
 
 
-def _class_of(fault: str) -> str:
+def _class_of(fault: type[FaultInjector]) -> str:
     """The class of a fault: changes the cluster, splits it, makes nodes fail, or disturbs them.
 
-    >>> _class_of("merge"), _class_of("kill"), _class_of("loss")
-    ('changes', 'failures', 'disturbances')
+    >>> [_class_of(bundled_faults().nemeses[name]) for name in ("merge", "kill", "loss")]
+    ['changes', 'failures', 'disturbances']
     """
-    description = described().get(fault)
-    if description is None:  # of a plug-in
-        return "failures"
-    needs = description.needs
-    if fault == "partition":
+    if fault.name == "partition":
         return "partitions"
-    if needs.action and (description.once or needs.driver):
+    if fault.admin_action and (fault.one_shot or fault.caused_moments):
         return "changes"
-    return "disturbances" if description.first_alone or fault in _CLOCKS else "failures"
+    return "disturbances" if fault.first_alone or fault.name in _CLOCKS else "failures"
 
 
 def _suitable(system: System, spec: TestSpec, catalog: Catalog) -> Iterator[str]:

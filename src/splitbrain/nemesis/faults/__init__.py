@@ -1,4 +1,4 @@
-"""Splitbrain's own faults: one module for each family.
+"""The faults that work on any system.  Each module lists them in ``NEMESES``, as a plugin does."""
 
-``splitbrain.nemesis.bundled`` discovers new modules automatically.
-"""
+ALL = ("partition", "kill", "power", "pause", "oom", "cpu", "clock", "network")
+"""The faults of ``--nemesis all``.  The random schedule of a seed depends on their order."""

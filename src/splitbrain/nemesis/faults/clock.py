@@ -9,25 +9,17 @@ matter.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
+from typing import Any
 
-from splitbrain.contracts.fault import Fault, Limit, Proof
-from splitbrain.contracts.option import Option
+from splitbrain.contracts.fault import Fault, Injection, Limit, Proof
+from splitbrain.contracts.option import Options, option
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.test import World
 from splitbrain.contracts.testbed import Observation
 from splitbrain.env.random import Stream
-from splitbrain.nemesis.base import Act, Draft, Outcome, gather_in_order, resolve_targets
-from splitbrain.nemesis.bundled import BundledFamily, Description
-from splitbrain.nemesis.ledger import Harm, Ledger
-
-OPTIONS: Mapping[str, Option] = {
-    "drift": Option(
-        words="clock: largest drift, as a share of the true speed (default: what the system tolerates)",
-        between=(0.001, 0.9),
-    )
-}
+from splitbrain.nemesis.base import FaultInjector, gather_in_order
+from splitbrain.nemesis.ledger import Harm
 
 _ROLES = ("one", "minority", "majority", "all", "leader")
 _DRIFT_MAX = 0.1
@@ -36,6 +28,15 @@ _DRIFT_SAMPLES_MAX = 8
 _STROBE_SAMPLES = 16
 _STROBE_PERIODS = 3.0
 _TOLERANCE_MS = 5.0
+
+
+class DriftOptions(Options, owner="nemesis"):
+    drift: float | None = option(
+        None,
+        "Largest drift of a clock under the clock fault, as a share of the true speed. By default "
+        "this is the drift that the system tolerates.",
+        between=(0.001, 0.9),
+    )
 
 
 def _wall_offset_ms(observation: Observation) -> float | None:
@@ -68,128 +69,148 @@ def beyond_size(
         if fault.f == f"start-{Fault.CLOCK_DRIFT}"
     ]
     if Fault.CLOCK_DRIFT in requested_kinds:
-        rates.append(float(spec.options.get("drift", 0.0)))
+        rates.append(DriftOptions.of(spec).drift or 0.0)
     is_beyond = any(abs(rate) > size for rate in rates)
     return frozenset({Fault.CLOCK_DRIFT} if is_beyond else ())
 
 
-class ClockFamily(BundledFamily):
-    """start-clock-jump (one-shot), start/stop-clock-strobe, start/stop-clock-drift."""
+class _ClockFault(FaultInjector):
+    """Sets the clocks of the targets, and reads them before and after."""
 
-    described = (
-        Description(
-            "clock",
-            "jumps, strobes and drift of clocks",
-            members=("clock-jump", "clock-strobe", "clock-drift"),
-            in_all=7,
-        ),
-        Description(
-            "clock-jump",
-            legend="wall clock jumped",
-            once=True,
-            is_instant=True,
-            required_parameters=("delta_ms",),
-        ),
-        Description(
-            "clock-strobe",
-            legend="wall clock strobes",
-            harm=Harm.WALL_CLOCK,
-            is_instant=True,
-            required_parameters=("delta_ms", "period_ms"),
-        ),
-        Description(
-            "clock-drift",
-            legend="clocks drift",
-            harm=Harm.SPEED,
-            is_instant=True,
-            required_parameters=("rate",),
-        ),
-    )
+    is_instant = True
 
-    def __init__(self, world: World, ledger: Ledger | None = None) -> None:
-        super().__init__(world, ledger)
-        limit = world.limits.get(Fault.CLOCK_DRIFT, Limit())
-        size = _DRIFT_MAX if limit.size is None else limit.size
-        self._drift_max = float(world.spec.options.get("drift", size))
+    _rival_harm = Harm.WALL_CLOCK
+    """The harm of earlier faults that would have the same effect."""
 
-    def draft(self, name: str, stream: Stream) -> Draft:
-        """Jumps from 11 ms to 288 s either way, in powers of 1.5; strobes; drifts up to the limit."""
-        fault = stream.choice(self._drawable(name))
-        target = (stream.choice(_ROLES),)
-        if fault == "clock-jump":
-            delta_ms = stream.choice((-1, 1)) * 1.5 ** stream.uniform(6, 31)
-            parameters = {"delta_ms": round(delta_ms, 3)}
-            return Draft(fault=fault, targets=target, parameters=parameters, lasting=False)
-        if fault == "clock-strobe":
-            parameters = {
-                "delta_ms": round(2 ** stream.uniform(2, 18), 3),
-                "period_ms": round(2 ** stream.uniform(3, 10), 3),
-            }
-            return Draft(fault=fault, targets=target, parameters=parameters)
-        rate = stream.choice((-1, 1)) * stream.uniform(self._drift_max / 2, self._drift_max)
-        return Draft(fault=fault, targets=target, parameters={"rate": round(rate, 4)})
+    def _draw_sizes(self, stream: Stream) -> dict[str, Any]:
+        raise NotImplementedError
 
-    async def start(self, act: Act) -> Outcome:
-        """Set the clocks, reading them before and after."""
-        names = resolve_targets(self._world, act, await self._world.running.primaries())
-        if act.fault != "clock-jump":  # a one-shot fault
-            self._record_start(
-                act, nodes=names, undo=partial(self._correct_clocks, names), start_data=act
+    async def _apply(self, sizes: Mapping[str, Any], name: str) -> None:
+        raise NotImplementedError
+
+    async def _prove(self, sizes: Mapping[str, Any], name: str, before: Observation) -> Proof:
+        raise NotImplementedError
+
+    def draw(self, stream: Stream) -> Injection:
+        return Injection(self.name, (stream.choice(_ROLES),), self._draw_sizes(stream))
+
+    async def start(self, injection: Injection) -> Sequence[Proof]:
+        names = await self.resolve_targets(injection)
+        if not self.one_shot:
+            repeat = partial(self._apply, injection.parameters)
+            self.record(
+                injection,
+                nodes=names,
+                undo=partial(self._correct_clocks, names),
+                start_data=repeat,
             )
-        proofs = await gather_in_order([self._start_on_node(name, act) for name in names])
-        return names, act.parameters, proofs
+        return await gather_in_order([self._start_on_node(name, injection) for name in names])
 
-    async def _start_on_node(self, name: str, act: Act) -> Proof:
-        before = await self._read_clocks(name)
-        if before[0].monotonic_ns is None:
-            return self._masked(name, None, "its clock could not be read")
+    async def _start_on_node(self, name: str, injection: Injection) -> Proof:
+        before, _ = await self._read_clocks(name)
+        if before.monotonic_ns is None:
+            return self.proof(name, None, "its clock could not be read")
         try:
-            await self._apply(name, act)
+            await self._apply(injection.parameters, name)
         except (ConnectionError, TimeoutError) as error:
-            return self._masked(name, None, f"could not be asked: {error}")
-        # An earlier fault of the same kind would have the same effect.
-        rival_harm = Harm.SPEED if act.fault == "clock-drift" else Harm.WALL_CLOCK
-        other_fault = self._ledger.disturbance((name,), rival_harm, except_id=act.id)
+            return self.proof(name, None, f"could not be asked: {error}")
+        other_fault = self.ledger.disturbance((name,), self._rival_harm, except_id=injection.id)
         if other_fault is not None:
             return Proof(
                 target=name, masked=other_fault, observed=f"its clock was held by {other_fault}"
             )
-        if act.fault == "clock-jump":
-            return await self._jump_proof(name, before[0], float(act.parameters["delta_ms"]))
-        if act.fault == "clock-strobe":
-            delta_ms, period_ms = (act.parameters[key] for key in ("delta_ms", "period_ms"))
-            return await self._strobe_proof(name, abs(float(delta_ms)), float(period_ms))
-        return await self._drift_proof(name, float(act.parameters["rate"]))
-
-    async def _apply(self, name: str, act: Act) -> None:
-        clock = self._world.testbed.clock
-        if act.fault == "clock-drift":
-            await clock.drift(name, float(act.parameters["rate"]))
-            return
-        delta_ms = float(act.parameters["delta_ms"])
-        if act.fault == "clock-jump":
-            await clock.jump(name, delta_ms)
-        else:
-            await clock.strobe(name, delta_ms, float(act.parameters["period_ms"]))
+        return await self._prove(injection.parameters, name, before)
 
     async def _read_clocks(self, name: str) -> tuple[Observation, float]:
         """An observation, and the error of its base clock in ns, which is half of its duration."""
-        began_ns = self._world.testbed.time_ns()
-        observation = await self._world.testbed.node(name).observe()
-        return observation, (self._world.testbed.time_ns() - began_ns) / 2
+        began_ns = self.world.testbed.time_ns()
+        observation = await self.world.testbed.node(name).observe()
+        return observation, (self.world.testbed.time_ns() - began_ns) / 2
 
-    async def _jump_proof(self, name: str, before: Observation, delta_ms: float) -> Proof:
+    async def stop(self, injection: Injection) -> Sequence[Proof]:
+        """Correct the clocks of the targets, and check them."""
+        await self.undo(injection)
+        return await gather_in_order(
+            [self._correction_proof(name) for name in injection.targets]
+        )
+
+    async def _correction_proof(self, name: str) -> Proof:
+        other_fault = self.ledger.disturbance((name,), Harm.WALL_CLOCK | Harm.SPEED)
+        if other_fault is not None:
+            return Proof(
+                target=name, masked=other_fault, observed=f"its clock was held by {other_fault}"
+            )
+        observation, error_ns = await self._read_clocks(name)
+        if observation.wall_ns is None:
+            return self.proof(name, None, "its clock could not be read")
+        offset_ms = (observation.wall_ns - observation.base_wall_ns) / 1e6
+        is_correct = abs(offset_ms) <= _TOLERANCE_MS + error_ns / 1e6
+        return self.proof(name, is_correct, f"wall clock {offset_ms:.1f} ms off")
+
+    async def _correct_clocks(self, names: tuple[str, ...]) -> None:
+        await gather_in_order([self._correct_clock(name) for name in names])
+
+    async def _correct_clock(self, name: str) -> None:
+        """Correct the clocks, then repeat other clock faults that are still active on this node."""
+        try:
+            await self.world.testbed.clock.reset(name)
+            for fault in (ClockStrobe.name, ClockDrift.name):
+                for entry in self.ledger.active_entries(fault):
+                    if name in entry.nodes:
+                        await entry.start_data(name)
+        except TimeoutError:  # the node is paused
+            self.ledger.heal_later(name, partial(self._correct_clock, name))
+        except ConnectionError:
+            return  # a dead node starts with correct clocks
+
+
+class ClockJump(_ClockFault):
+    name = "clock-jump"
+    legend = "wall clock jumped"
+    one_shot = True
+    kind = Fault.CLOCK_JUMP
+    required_parameters = ("delta_ms",)
+
+    def _draw_sizes(self, stream: Stream) -> dict[str, Any]:
+        """From 11 ms to 288 s either way."""
+        return {"delta_ms": round(stream.choice((-1, 1)) * 1.5 ** stream.uniform(6, 31), 3)}
+
+    async def _apply(self, sizes: Mapping[str, Any], name: str) -> None:
+        await self.world.testbed.clock.jump(name, float(sizes["delta_ms"]))
+
+    async def _prove(self, sizes: Mapping[str, Any], name: str, before: Observation) -> Proof:
+        delta_ms = float(sizes["delta_ms"])
         after, _ = await self._read_clocks(name)
         old_offset_ms, new_offset_ms = _wall_offset_ms(before), _wall_offset_ms(after)
         if old_offset_ms is None or new_offset_ms is None or before.started != after.started:
-            return self._masked(name, None, "its clock could not be read")
+            return self.proof(name, None, "its clock could not be read")
         moved_ms = new_offset_ms - old_offset_ms
         tolerance_ms = min(max(_TOLERANCE_MS, abs(delta_ms) * 0.2), abs(delta_ms) * 0.5)
         effective = abs(moved_ms - delta_ms) <= tolerance_ms
-        return self._masked(name, effective, f"wall clock moved {moved_ms:.1f} ms")
+        return self.proof(name, effective, f"wall clock moved {moved_ms:.1f} ms")
 
-    async def _strobe_proof(self, name: str, delta_ms: float, period_ms: float) -> Proof:
+
+class ClockStrobe(_ClockFault):
+    name = "clock-strobe"
+    legend = "wall clock strobes"
+    kind = Fault.CLOCK_STROBE
+    required_parameters = ("delta_ms", "period_ms")
+    harm = Harm.WALL_CLOCK
+
+    def _draw_sizes(self, stream: Stream) -> dict[str, Any]:
+        return {
+            "delta_ms": round(2 ** stream.uniform(2, 18), 3),
+            "period_ms": round(2 ** stream.uniform(3, 10), 3),
+        }
+
+    async def _apply(self, sizes: Mapping[str, Any], name: str) -> None:
+        await self.world.testbed.clock.strobe(
+            name, float(sizes["delta_ms"]), float(sizes["period_ms"])
+        )
+
+    async def _prove(self, sizes: Mapping[str, Any], name: str, before: Observation) -> Proof:
         """Read the clock for three periods, or until it was seen in both positions."""
+        delta_ms, period_ms = abs(float(sizes["delta_ms"])), float(sizes["period_ms"])
         offsets_ms: list[float] = []
         pause_s = max(_STROBE_PERIODS * period_ms / _STROBE_SAMPLES, 3.0) / 1000
         spread_ms = 0.0
@@ -203,25 +224,46 @@ class ClockFamily(BundledFamily):
                 break
             await asyncio.sleep(pause_s)
         if len(offsets_ms) < 2:
-            return self._masked(name, None, "its clock could not be read")
+            return self.proof(name, None, "its clock could not be read")
         words = f"wall clock seen {spread_ms:.1f} ms apart"
         if spread_ms >= delta_ms * 0.5:
-            return self._masked(name, True, words)
-        return self._masked(
+            return self.proof(name, True, words)
+        return self.proof(
             name, False if len(offsets_ms) >= _STROBE_SAMPLES // 2 else None, words
         )
 
-    async def _drift_proof(self, name: str, rate: float) -> Proof:
+
+class ClockDrift(_ClockFault):
+    name = "clock-drift"
+    legend = "clocks drift"
+    kind = Fault.CLOCK_DRIFT
+    required_parameters = ("rate",)
+    options_type = DriftOptions
+    harm = _rival_harm = Harm.SPEED
+
+    options: DriftOptions
+
+    def _draw_sizes(self, stream: Stream) -> dict[str, Any]:
+        """Between half of the limit and the limit, either way."""
+        tolerated = self.world.limits.get(Fault.CLOCK_DRIFT, Limit()).size
+        limit = self.options.drift or (_DRIFT_MAX if tolerated is None else tolerated)
+        return {"rate": round(stream.choice((-1, 1)) * stream.uniform(limit / 2, limit), 4)}
+
+    async def _apply(self, sizes: Mapping[str, Any], name: str) -> None:
+        await self.world.testbed.clock.drift(name, float(sizes["rate"]))
+
+    async def _prove(self, sizes: Mapping[str, Any], name: str, before: Observation) -> Proof:
         """Compare the clocks' speeds for half a second, or longer if the result is uncertain."""
+        rate = float(sizes["rate"])
         first, first_error_ns = await self._read_clocks(name)
         speed, uncertainty = 0.0, 1.0
         for _ in range(_DRIFT_SAMPLES_MAX):
             await asyncio.sleep(_DRIFT_SAMPLE_S)
             last, last_error_ns = await self._read_clocks(name)
             if first.monotonic_ns is None or last.monotonic_ns is None:
-                return self._masked(name, None, "its clock could not be read")
+                return self.proof(name, None, "its clock could not be read")
             if first.started != last.started:
-                return self._masked(name, None, "it was started anew")
+                return self.proof(name, None, "it was started anew")
             true_ns = max(1, last.base_ns - first.base_ns)
             speed = (last.monotonic_ns - first.monotonic_ns) / true_ns - 1
             uncertainty = (first_error_ns + last_error_ns) / true_ns
@@ -229,40 +271,15 @@ class ClockFamily(BundledFamily):
                 break
         words = f"ran at {1 + speed:.3f} of true speed"
         if uncertainty > abs(rate) * 0.25:
-            return self._masked(name, None, f"{words}, give or take {uncertainty:.3f}")
-        return self._masked(name, abs(speed - rate) <= abs(rate) * 0.5, words)
+            return self.proof(name, None, f"{words}, give or take {uncertainty:.3f}")
+        return self.proof(name, abs(speed - rate) <= abs(rate) * 0.5, words)
 
-    async def stop(self, act: Act) -> Outcome:
-        """Correct the clocks of the targets, and check them."""
-        await self._ledger.end(act.fault, act.id)
-        proofs = await gather_in_order([self._correction_proof(name) for name in act.targets])
-        return act.targets, act.parameters, proofs
 
-    async def _correction_proof(self, name: str) -> Proof:
-        other_fault = self._ledger.disturbance((name,), Harm.WALL_CLOCK | Harm.SPEED)
-        if other_fault is not None:
-            return Proof(
-                target=name, masked=other_fault, observed=f"its clock was held by {other_fault}"
-            )
-        observation, error_ns = await self._read_clocks(name)
-        if observation.wall_ns is None:
-            return self._masked(name, None, "its clock could not be read")
-        offset_ms = (observation.wall_ns - observation.base_wall_ns) / 1e6
-        is_correct = abs(offset_ms) <= _TOLERANCE_MS + error_ns / 1e6
-        return self._masked(name, is_correct, f"wall clock {offset_ms:.1f} ms off")
+class Clock(FaultInjector):
+    name = "clock"
+    description = "jumps, strobes and drift of clocks"
+    members = (ClockJump, ClockStrobe, ClockDrift)
 
-    async def _correct_clocks(self, names: tuple[str, ...]) -> None:
-        await gather_in_order([self._correct_clock(name) for name in names])
 
-    async def _correct_clock(self, name: str) -> None:
-        """Correct the clocks, then repeat other clock faults that are still in force on this node."""
-        try:
-            await self._world.testbed.clock.reset(name)
-            for fault in ("clock-strobe", "clock-drift"):
-                for entry in self._ledger.active_entries(fault):
-                    if name in entry.nodes:
-                        await self._apply(name, entry.start_data)
-        except TimeoutError:  # the node is paused
-            self._ledger.heal_later(name, partial(self._correct_clock, name))
-        except ConnectionError:
-            return  # a dead node starts with correct clocks
+NEMESES = {"clock": Clock}
+OPTIONS = DriftOptions.declarations()

@@ -1,9 +1,9 @@
 """Damaged data: a flipped bit, or a truncated file.
 
-A node is killed, a file with its data is damaged, and the node is restarted.  Most databases, like
-minitikv, refuse to start on a flipped bit; that is expected, and not reported as a crash.  But a
-truncated log looks like one with a torn last write.  A node that has lost acknowledged entries must not
-vote, or there may be a majority without a committed entry.
+A node is killed, a file with its data is damaged, and the node is restarted.  Most databases refuse to
+start on a flipped bit; that is expected, and not reported as a crash.  But a truncated log looks like
+one with a torn last write.  A node that has lost acknowledged entries must not vote, or there may be a
+majority without a committed entry.
 
 So if the system's fault model includes these faults, the damaged node is *alone*: isolated from the
 others until its original data are restored.  Otherwise it takes part as it is.
@@ -18,21 +18,21 @@ import asyncio
 import re
 from collections.abc import Iterator, Sequence
 from functools import partial
+from typing import ClassVar
 
 import msgspec
 
 from splitbrain.checkers.bands import IDLENESS
 from splitbrain.checkers.node_crash import lines_since_start
-from splitbrain.contracts.fault import Cut, Fault, Proof
+from splitbrain.contracts.fault import Fault, Injection, Proof
+from splitbrain.contracts.spec import TestSpec
+from splitbrain.contracts.system import System
 from splitbrain.env.random import Stream
 from splitbrain.errors import HostError, NodeFailed, Unsupported
-from splitbrain.nemesis.base import Act, Draft, Outcome, gather_in_order
-from splitbrain.nemesis.bundled import BundledFamily, Description
+from splitbrain.nemesis.base import FaultInjector, gather_in_order
+from splitbrain.nemesis.faults.links import links_of
 from splitbrain.nemesis.ledger import Harm
-from splitbrain.nemesis.needs import Needs
 
-_POSITIONS = {"bit-flip": (0.02, 0.5), "truncate": (0.3, 0.95)}
-"""Where the damage is: bits flip in old data, and truncated files lose their end."""
 _SETTLE_T = 1.0
 _POLLS = 10
 """How many election timeouts a node has to notice the damage, and how often it is checked."""
@@ -73,82 +73,80 @@ class _Damage(msgspec.Struct, frozen=True):
         return content[:start] + self.original[start:end] + content[end:]
 
 
-class DataFamily(BundledFamily):
-    """start-bit-flip, start-truncate; the stop restores the data and starts the node."""
+class _DataFault(FaultInjector):
+    """The stop restores the data and starts the node."""
 
-    described = (
-        Description(
-            "bit-flip",
-            "a node is restarted on data with a flipped bit",
-            "data with a flipped bit",
-            harm=Harm.FAILING,
-            needs=Needs(data_files=True),
-        ),
-        Description(
-            "truncate",
-            "a node is restarted on a truncated data file",
-            "data truncated",
-            harm=Harm.FAILING,
-            needs=Needs(data_files=True),
-        ),
-    )
+    harm = Harm.FAILING
 
-    def draft(self, name: str, stream: Stream) -> Draft:
+    _positions: ClassVar[tuple[float, float]]
+    """The part of the file in which a random fault does its damage."""
+
+    def _damaged(self, content: bytes, position: int) -> bytes:
+        raise NotImplementedError
+
+    @classmethod
+    def missing(cls, spec: TestSpec, system: System) -> str | None:
+        if not system.data_files:
+            return (
+                f"needs the names of the files with a node's data, which {spec.system} does not give; "
+                'name them in its class: data_files = ("my.log",)'
+            )
+        for file in system.data_files:
+            if ".." in file.split("/"):
+                return (
+                    f"damages files in a node's data directory, but data_files of {spec.system} names "
+                    f"{file!r}, which may be outside it"
+                )
+        return None
+
+    def draw(self, stream: Stream) -> Injection:
         """At most a minority, and a random position in the file."""
-        position = round(stream.uniform(*_POSITIONS[name]), 3)
+        position = round(stream.uniform(*self._positions), 3)
         target = stream.choice(("leader", "one", "minority"))
-        parameters = {"where": position, "alone": Fault(name) in self._world.limits}
-        return Draft(fault=name, targets=(target,), parameters=parameters)
+        return Injection(
+            self.name, (target,), {"where": position, "alone": self.kind in self.world.limits}
+        )
 
-    async def start(self, act: Act) -> Outcome:
+    async def start(self, injection: Injection) -> Sequence[Proof]:
         """Kill the node, damage its data, restart it, and check whether it runs."""
-        names, parameters = await self._targets(act)
-        proofs = {
-            name: proof for name in names if (proof := self._masked(name, None, "")).masked
-        }
+        names = await self.resolve_targets(injection, record_leader=True)
+        proofs = {name: proof for name in names if (proof := self.proof(name, None, "")).masked}
         damaged_nodes = tuple(name for name in names if name not in proofs)
-        isolate = bool(act.parameters.get("alone", Fault(act.fault) in self._world.limits))
+        isolate = bool(injection.parameters.get("alone", self.kind in self.world.limits))
+        injection.parameters["alone"] = isolate
         damages: list[_Damage] = []
-        self._record_start(
-            act, nodes=damaged_nodes, undo=partial(self._repair, act.id, isolate, damages)
+        self.record(
+            injection,
+            nodes=damaged_nodes,
+            undo=partial(self._repair, injection.id, isolate, damages),
         )
         if isolate and damaged_nodes:
-            id_, links = _isolation_id(act.id), self._links(damaged_nodes)
-            self._ledger.record_start(id_, "partition", Harm.LINKS, links=links)
-            await self._world.testbed.net.cut(id_, links)
+            id_, links = (
+                _isolation_id(injection.id),
+                tuple(links_of(damaged_nodes, self.world.spec.nodes)),
+            )
+            self.ledger.record_start(id_, "partition", Harm.LINKS, links=links)
+            await self.world.testbed.net.cut(id_, links)
         for proof in await gather_in_order(
-            [self._damage(name, act, damages) for name in damaged_nodes]
+            [self._damage(name, injection, damages) for name in damaged_nodes]
         ):
             proofs[proof.target] = proof
-        return names, {**parameters, "alone": isolate}, [proofs[name] for name in names]
-
-    def _links(self, isolated_nodes: tuple[str, ...]) -> Cut:
-        nodes = self._world.spec.nodes
-        return tuple(
-            (i, j)
-            for i in nodes
-            for j in nodes
-            if i != j and (i in isolated_nodes or j in isolated_nodes)
-        )
+        return [proofs[name] for name in names]
 
     # --- damage -----------------------------------------------------------------------------------
 
-    async def _damage(self, name: str, act: Act, damages: list[_Damage]) -> Proof:
-        node = self._world.testbed.node(name)
+    async def _damage(self, name: str, injection: Injection, damages: list[_Damage]) -> Proof:
+        node = self.world.testbed.node(name)
         files = await self._files(name)
         await node.kill()
-        file = await self._choose_file(name, act, files)
+        file = await self._choose_file(name, injection, files)
         if file is None:
             await node.restart()
             return Proof(target=name, masked=IDLENESS, observed=self._no_file_reason(files))
         path, original = file
-        position = int(float(act.parameters.get("where", 0.4)) * _written_size(original))
+        position = int(float(injection.parameters.get("where", 0.4)) * _written_size(original))
         position = max(0, min(position, len(original) - 1))
-        damaged = original[:position]
-        if act.fault == "bit-flip":
-            damaged += (
-                bytes([original[position] ^ 1 << position % 8]) + original[position + 1 :]
-            )
+        damaged = self._damaged(original, position)
         damages.append(_Damage(name, path, original, damaged, position))
         await node.put(path, damaged)
         content = await node.get(path)
@@ -171,7 +169,7 @@ class DataFamily(BundledFamily):
 
         Links are not followed, so no file outside the directory is listed.
         """
-        node = self._world.testbed.node(name)
+        node = self.world.testbed.node(name)
         if not node.data_dir:
             return ()
         find = ("find", node.data_dir, "-type", "f", "-size", "+0")
@@ -185,20 +183,20 @@ class DataFamily(BundledFamily):
         )
 
     async def _choose_file(
-        self, name: str, act: Act, files: Sequence[str]
+        self, name: str, injection: Injection, files: Sequence[str]
     ) -> tuple[str, bytes] | None:
         """A random file with the node's data, and its content."""
-        node = self._world.testbed.node(name)
+        node = self.world.testbed.node(name)
         folder = f"{node.data_dir}/" if node.data_dir else ""
         candidates: list[tuple[str, bytes]] = []
-        for file in _expand_patterns(self._world.data_files, files):
+        for file in _expand_patterns(self.world.data_files, files):
             try:
                 content = await node.get(folder + file)
             except (FileNotFoundError, HostError):
                 continue  # not every node has every file
             if content:
                 candidates.append((folder + file, content))
-        stream = self._world.random.stream("damage", act.id, name)
+        stream = self.world.random.stream("damage", injection.id, name)
         return stream.choice(candidates) if candidates else None
 
     def _no_file_reason(self, files: Sequence[str]) -> str:
@@ -206,18 +204,18 @@ class DataFamily(BundledFamily):
             return "it has written nothing yet"
         ellipsis = ", ..." if len(files) > _NAMES_MAX else ""
         return (
-            f"data_files: nothing that it has written matches {', '.join(self._world.data_files)}; "
+            f"data_files: nothing that it has written matches {', '.join(self.world.data_files)}; "
             f"it has {', '.join(files[:_NAMES_MAX])}{ellipsis}"
         )
 
     async def _restart(self, name: str) -> str:
-        node = self._world.testbed.node(name)
+        node = self.world.testbed.node(name)
         try:
             await node.restart()
             for _ in range(_POLLS):
                 if node.state().status != "running":
                     break
-                await asyncio.sleep(_SETTLE_T * self._world.election_s / _POLLS)
+                await asyncio.sleep(_SETTLE_T * self.world.election_s / _POLLS)
         except NodeFailed:
             pass  # its log is read below
         if node.state().status == "running":
@@ -235,7 +233,7 @@ class DataFamily(BundledFamily):
         If the node was isolated, its writes are discarded, because no other node has seen them.
         """
         for damage in damages:
-            node = self._world.testbed.node(damage.node)
+            node = self.world.testbed.node(damage.node)
             if not isolated and damage.mend(await self._read(damage)) is None:
                 continue
             await node.kill()
@@ -245,17 +243,42 @@ class DataFamily(BundledFamily):
             if repaired_content is not None:
                 await node.put(damage.path, repaired_content)
         if isolated:
-            await self._world.testbed.net.heal(_isolation_id(id_))
-            await self._ledger.end("partition", _isolation_id(id_))
+            await self.world.testbed.net.heal(_isolation_id(id_))
+            await self.ledger.end("partition", _isolation_id(id_))
         for damage in damages:
-            await self._restart_if_free(damage.node)
+            await self.restart_if_free(damage.node)
 
     async def _read(self, damage: _Damage) -> bytes:
         """The current content of the file; empty if there is none."""
         try:
-            return await self._world.testbed.node(damage.node).get(damage.path)
+            return await self.world.testbed.node(damage.node).get(damage.path)
         except (FileNotFoundError, HostError):
             return b""
+
+
+class BitFlip(_DataFault):
+    name = "bit-flip"
+    description = "a node is restarted on data with a flipped bit"
+    legend = "data with a flipped bit"
+    kind = Fault.BIT_FLIP
+
+    _positions = (0.02, 0.5)  # in old data
+
+    def _damaged(self, content: bytes, position: int) -> bytes:
+        flipped = content[position] ^ 1 << position % 8
+        return content[:position] + bytes([flipped]) + content[position + 1 :]
+
+
+class Truncate(_DataFault):
+    name = "truncate"
+    description = "a node is restarted on a truncated data file"
+    legend = "data truncated"
+    kind = Fault.TRUNCATE
+
+    _positions = (0.3, 0.95)
+
+    def _damaged(self, content: bytes, position: int) -> bytes:
+        return content[:position]
 
 
 def _isolation_id(id_: str) -> str:
@@ -290,3 +313,6 @@ def _expand_patterns(names: Sequence[str], existing_files: Sequence[str]) -> Ite
         pattern = pattern.replace(r"\*", "[^/]*").replace(r"\?", "[^/]")
         files |= dict.fromkeys(file for file in existing_files if re.fullmatch(pattern, file))
     yield from files
+
+
+NEMESES = {fault.name: fault for fault in (BitFlip, Truncate)}

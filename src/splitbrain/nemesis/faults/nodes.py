@@ -7,113 +7,80 @@ nothing; one that never wrote to the disk proves nothing.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from functools import partial
 
 from splitbrain.checkers.bands import IDLENESS
-from splitbrain.contracts.fault import Proof
-from splitbrain.contracts.testbed import LostData
-from splitbrain.env.random import Stream
-from splitbrain.nemesis.base import Act, Draft, Outcome, gather_in_order
-from splitbrain.nemesis.bundled import BundledFamily, Description
+from splitbrain.contracts.fault import Fault, Injection, Proof
+from splitbrain.contracts.testbed import LostData, Node, Observation
+from splitbrain.nemesis.base import FaultInjector, gather_in_order
 from splitbrain.nemesis.ledger import Harm
 
-_ROLES = ("leader", "leader", "one", "minority", "minority", "majority", "all")
 _NAMES_MAX = 3
 
 
-class NodeFamily(BundledFamily):
-    """start-kill, -power and -oom end a node, and their stops restart it; start-pause and its stop.
+class Kill(FaultInjector):
+    """If two faults keep a node dead or paused, it runs again when the last of them ends."""
 
-    If two faults keep a node dead or paused, it runs again when the last of them ends.
-    """
+    name = "kill"
+    description = "SIGKILL; restarted later"
+    legend = "node killed"
+    kind = Fault.KILL
+    harm = Harm.DEAD
+    is_instant = True
 
-    described = (
-        Description(
-            "kill",
-            "SIGKILL; restarted later",
-            "node killed",
-            in_all=2,
-            harm=Harm.DEAD,
-            is_instant=True,
-        ),
-        Description(
-            "power",
-            "kill, and bytes that were not fsynced are lost",
-            "node lost power",
-            in_all=3,
-            harm=Harm.DEAD,
-            is_instant=True,
-        ),
-        Description(
-            "pause",
-            "all processes are stopped; resumed later",
-            "node paused",
-            in_all=4,
-            harm=Harm.PAUSED,
-            is_instant=True,
-        ),
-        Description(
-            "oom",
-            "the kernel kills the node, out of memory; restarted later",
-            "node killed: out of memory",
-            in_all=5,
-            harm=Harm.DEAD,
-        ),
-    )
+    _rival_harm = Harm.DEAD | Harm.FAILING
+    """The harm of other faults that keeps a node down when this one ends."""
 
-    def draft(self, name: str, stream: Stream) -> Draft:
-        """A random role, most often the leader."""
-        return Draft(fault=name, targets=(stream.choice(_ROLES),))
+    async def _take_down(self, node: Node) -> None:
+        await node.kill()
 
-    async def start(self, act: Act) -> Outcome:
-        """Kill or pause the targets, and observe their processes."""
-        names, parameters = await self._targets(act)
-        masks = {name: self._down(name) for name in names}
-        self._record_start(act, nodes=names, undo=partial(self._mend, names, act.fault))
-        nodes = [self._world.testbed.node(name) for name in names]
-        method = {"power": "power", "oom": "starve", "pause": "pause"}.get(act.fault, "kill")
-        await gather_in_order([getattr(node, method)() for node in nodes])
-        proofs = [await self._proof(name, act.fault, masks[name]) for name in names]
-        return names, parameters, proofs
+    async def _bring_up(self, node: Node) -> None:
+        await node.restart()
 
-    async def stop(self, act: Act) -> Outcome:
-        """Restart or resume the targets unless another fault prevents that, and check that they run."""
-        await self._ledger.end(act.fault, act.id)
+    def _is_effective(self, observation: Observation) -> bool:
+        return observation.process == "absent"
+
+    async def start(self, injection: Injection) -> Sequence[Proof]:
+        names = await self.resolve_targets(injection, record_leader=True)
+        masks = {name: self.down(name) for name in names}
+        self.record(injection, nodes=names, undo=partial(self._revive_all, names))
+        await gather_in_order(
+            [self._take_down(self.world.testbed.node(name)) for name in names]
+        )
+        return [await self._proof(name, masks[name]) for name in names]
+
+    async def stop(self, injection: Injection) -> Sequence[Proof]:
+        await self.undo(injection)
         proofs = []
-        for name in act.targets:
-            process = (await self._world.testbed.node(name).observe()).process
-            proofs.append(self._masked(name, process == "running", f"process {process}"))
-        return act.targets, act.parameters, proofs
+        for name in injection.targets:
+            process = (await self.world.testbed.node(name).observe()).process
+            proofs.append(self.proof(name, process == "running", f"process {process}"))
+        return proofs
 
-    async def _mend(self, names: tuple[str, ...], fault: str) -> None:
-        rival_harm = Harm.PAUSED if fault == "pause" else Harm.DEAD | Harm.FAILING
-        unheld_nodes = [
-            name for name in names if self._ledger.disturbance((name,), rival_harm) is None
+    async def _revive_all(self, names: tuple[str, ...]) -> None:
+        free_nodes = [
+            name for name in names if self.ledger.disturbance((name,), self._rival_harm) is None
         ]
-        await gather_in_order([self._revive(name, fault) for name in unheld_nodes])
+        await gather_in_order([self._revive(name) for name in free_nodes])
 
-    async def _revive(self, name: str, fault: str) -> None:
-        node = self._world.testbed.node(name)
+    async def _revive(self, name: str) -> None:
+        node = self.world.testbed.node(name)
         if node.state().status == "new":  # a spare node, which was never a target
             return
-        if fault == "pause":
-            await node.resume()
-        else:
-            await node.restart()
+        await self._bring_up(node)
         if node.state().status == "running":
-            await self._ledger.heal_resumed(name)
+            await self.ledger.heal_resumed(name)
 
-    async def _proof(self, name: str, fault: str, mask: str | None) -> Proof:
-        """The proof for a target; masked if it was dead or paused before."""
-        if mask is not None and not (mask == "pause" and fault != "pause"):
+    async def _proof(self, name: str, mask: str | None) -> Proof:
+        """``mask`` held the node before; that hides the effect, unless a paused node is killed."""
+        if mask is not None and not (mask == "pause" and self.harm is Harm.DEAD):
             return Proof(target=name, masked=mask, observed=f"was held by {mask} already")
-        node = self._world.testbed.node(name)
+        node = self.world.testbed.node(name)
         observation = await node.observe()
         if node.state().status == "exited":
             return Proof(target=name, masked="node-crash", observed="ended by itself")
-        effective = observation.process == ("stopped" if fault == "pause" else "absent")
-        if fault == "oom":  # killed by the kernel, not by anything else
-            effective = effective and observation.ended == "out of memory"
+        effective = self._is_effective(observation)
         process_text = (
             "process" if observation.processes < 2 else f"{observation.processes} processes"
         )
@@ -124,6 +91,47 @@ class NodeFamily(BundledFamily):
         if effective and lost is not None and not (lost.files or lost.rest):
             return Proof(target=name, masked=IDLENESS, observed=words)
         return Proof(target=name, effective=effective, observed=words)
+
+
+class PowerLoss(Kill):
+    name = "power"
+    description = "kill, and bytes that were not fsynced are lost"
+    legend = "node lost power"
+    kind = Fault.POWER
+
+    async def _take_down(self, node: Node) -> None:
+        await node.power()
+
+
+class OutOfMemory(Kill):
+    name = "oom"
+    description = "the kernel kills the node, out of memory; restarted later"
+    legend = "node killed: out of memory"
+    kind = Fault.OOM
+    is_instant = False
+
+    async def _take_down(self, node: Node) -> None:
+        await node.starve()
+
+    def _is_effective(self, observation: Observation) -> bool:
+        return observation.process == "absent" and observation.ended == "out of memory"
+
+
+class Pause(Kill):
+    name = "pause"
+    description = "all processes are stopped; resumed later"
+    legend = "node paused"
+    kind = Fault.PAUSE
+    harm = _rival_harm = Harm.PAUSED
+
+    async def _take_down(self, node: Node) -> None:
+        await node.pause()
+
+    async def _bring_up(self, node: Node) -> None:
+        await node.resume()
+
+    def _is_effective(self, observation: Observation) -> bool:
+        return observation.process == "stopped"
 
 
 def _lost_text(lost: LostData) -> str:
@@ -139,3 +147,6 @@ def _lost_text(lost: LostData) -> str:
         " ..." if len(lost.files) > _NAMES_MAX else ""
     )
     return f"lost unsynced changes of {files} ({names}), {lost.size:,} bytes"
+
+
+NEMESES = {fault.name: fault for fault in (Kill, PowerLoss, Pause, OutOfMemory)}

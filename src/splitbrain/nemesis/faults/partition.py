@@ -11,26 +11,18 @@ messages were sent over the link, and none arrived.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import partial
 from typing import Any
 
-from splitbrain.contracts.fault import Cut, Fault, Proof
-from splitbrain.contracts.option import Option
-from splitbrain.contracts.test import World
-from splitbrain.contracts.testbed import LinkCount
+from splitbrain.contracts.fault import Cut, Fault, Injection, Proof
+from splitbrain.contracts.option import Options, option
+from splitbrain.contracts.testbed import LinkCount, Net
 from splitbrain.env.random import Stream
 from splitbrain.errors import HarnessError, UnknownName
-from splitbrain.nemesis.base import (
-    UNDIALLED,
-    Act,
-    Draft,
-    Outcome,
-    resolve_targets,
-    undialled,
-)
-from splitbrain.nemesis.bundled import BundledFamily, Description
-from splitbrain.nemesis.ledger import HOLDS, Entry, Harm, Ledger
+from splitbrain.nemesis.base import FaultInjector
+from splitbrain.nemesis.ledger import HOLDS, Entry, Harm
+from splitbrain.nemesis.targets import resolve_roles
 
 
 def cut_between(group: Sequence[str], others: Sequence[str], *, both_ways: bool = True) -> Cut:
@@ -142,8 +134,6 @@ SHAPES: Mapping[str, Shaper] = {
     "one-way-in": one_way_in,
     "one-way-out": one_way_out,
     "halves": halves,
-    "isolate-pd-leader": isolate_leader,  # ``resolve_cluster_roles`` chooses the nodes of these two
-    "isolate-pds": isolate_leader,
 }
 """Named shapes; the parameter ``cut`` gives any other by its links, ``grudge`` by the receivers."""
 
@@ -151,13 +141,14 @@ ONE_WAY_SHAPES = frozenset({"one-way-in", "one-way-out"})
 FOUR_NODE_SHAPES = frozenset({"bridge", "majorities-ring"})
 """Shapes that need four nodes."""
 
-OPTIONS: Mapping[str, Option] = {
-    "shapes": Option(
-        words=f"shapes of partitions, by turns, separated by commas: {', '.join(sorted(SHAPES))}",
-        some_of=tuple(SHAPES),
-        kind="partition shape",
+
+class PartitionOptions(Options, owner="nemesis"):
+    shapes: tuple[str, ...] | None = option(
+        None,
+        "Shapes that random partitions take in turn, separated by commas: "
+        f"{', '.join(sorted(SHAPES))}, or a shape that the system defines.",
     )
-}
+
 
 _PROBE_TIMEOUT_FACTOR = 4
 """The timeout of the probe after the cut, as a multiple of the time that the one before took."""
@@ -168,30 +159,28 @@ _WEIGHTS = {
     "random-halves": 2,
     "halves": 0,
     _NEXT_LEADER: 0,
-    "isolate-pd-leader": 0,
-    "isolate-pds": 0,
 }
 """Weights of random shapes, by default 1; shapes with 0 are used only if the user requests them."""
 
 _PROBE_TEXTS = {True: "a probe arrived", False: "no probe arrived", None: "not probed"}
 
-_CLIENT = "client"
+CLIENT = "client"
+"""The name of our clients as an end of a link."""
+
+UNDIALLED = "neither end ever dialled the other by its `links`"
+"""Why a fault of a link has no effect."""
 
 
-def _resolved_parameters(act: Act, cut: Cut) -> dict[str, Any]:
-    """The parameters by which the fault can be repeated, with all links as ``cut``."""
-    parameters = {name: value for name, value in act.parameters.items() if name != "grudge"}
-    return {**parameters, "cut": [list(pair) for pair in cut]}
+async def undialled(net: Net, links: Cut) -> Collection[tuple[str, str]]:
+    """The links that no program uses; only substrates with proxies report any."""
+    find_undialled = getattr(net, "undialled", None)
+    return () if find_undialled is None else await find_undialled(links)
 
 
 def _undialled_proof(link: tuple[str, str], arrived_after: bool | None) -> Proof:
     """The proof for a link that no program uses: cutting it has no effect, even if no probe arrives."""
     effective = False if arrived_after else None
     return Proof(target=f"{link[0]}->{link[1]}", effective=effective, observed=UNDIALLED)
-
-
-def _has_probes(act: Act) -> bool:
-    return bool(act.parameters.get("proof", True))
 
 
 def explicit_cut(parameters: Mapping[str, Any], nodes: Sequence[str]) -> Cut | None:
@@ -216,8 +205,8 @@ def explicit_cut(parameters: Mapping[str, Any], nodes: Sequence[str]) -> Cut | N
             ) from error
         for source, target in links:
             for end in (source, target):
-                if end not in (*nodes, _CLIENT):
-                    unknown_name = UnknownName(f"node in {key}", str(end), (*nodes, _CLIENT))
+                if end not in (*nodes, CLIENT):
+                    unknown_name = UnknownName(f"node in {key}", str(end), (*nodes, CLIENT))
                     raise HarnessError(f"partition: {unknown_name}")
             if source == target:
                 raise HarnessError(f"partition: {key} cuts the link from {source} to itself")
@@ -238,101 +227,107 @@ def _links_of_parameter(key: str, value: Any) -> list[tuple[str, str]]:
     return [(i, j) for j, senders in value.items() for i in senders]
 
 
-class PartitionFamily(BundledFamily):
-    """start-partition cuts links by a shape or a list; stop-partition heals them.
+class Partition(FaultInjector):
+    """Cuts the links of a shape or a list, or isolates the targets.
 
     Probes take time.  If the next step of a schedule is urgent, the parameter {"proof": false}
     leaves them out; then the cut can be proven only where the counts of links can be read at once.
     """
 
-    described = (
-        Description(
-            "partition",
-            "network partitions: halves, isolated leader, bridge, ring, one-way (--option shapes)",
-            "network partitioned",
-            in_all=1,
-            harm=Harm.LINKS,
-            is_instant=True,
-        ),
+    name = "partition"
+    description = (
+        "network partitions: halves, isolated leader, bridge, ring, one-way (--option shapes)"
     )
+    legend = "network partitioned"
+    kind = Fault.PARTITION
+    options_type = PartitionOptions
+    harm = Harm.LINKS
+    is_instant = True
 
-    def __init__(self, world: World, ledger: Ledger | None = None) -> None:
-        super().__init__(world, ledger)
-        one_way = Fault.ONE_WAY in world.faults
-        self._shapes = [
+    def draw(self, stream: Stream) -> Injection:
+        """A random shape, most often one that deposes the leader."""
+        shapes = [
             name
             for name in SHAPES
-            if (one_way or name not in ONE_WAY_SHAPES)
-            and (len(world.spec.nodes) > 3 or name not in FOUR_NODE_SHAPES)
+            if (Fault.ONE_WAY in self.world.faults or name not in ONE_WAY_SHAPES)
+            and (len(self.world.spec.nodes) > 3 or name not in FOUR_NODE_SHAPES)
             for _ in range(_WEIGHTS.get(name, 1))
         ]
+        return Injection(self.name, parameters={"shape": stream.choice(shapes)})
 
-    def draft(self, name: str, stream: Stream) -> Draft:
-        """A random shape, most often one that deposes the leader."""
-        return Draft(fault="partition", parameters={"shape": stream.choice(self._shapes)})
+    def aim(self, injection: Injection, node: str) -> None:
+        """The node is the leader of the shape.  There is no time for probes."""
+        parameters = injection.parameters
+        parameters["proof"] = False
+        shape = SHAPES.get(str(parameters.get("shape")))
+        if shape and not (injection.targets or "cut" in parameters or "grudge" in parameters):
+            stream = self.world.random.stream("partition", injection.id)
+            parameters["cut"] = shape(self.world.spec.nodes, stream, node)
+        super().aim(injection, node)
 
-    def _choose_cut(self, act: Act, primaries: Sequence[str]) -> Cut:
-        nodes = self._world.spec.nodes
-        given_cut = explicit_cut(act.parameters, nodes)
+    def _choose_cut(self, injection: Injection, primaries: Sequence[str]) -> Cut:
+        nodes = self.world.spec.nodes
+        given_cut = explicit_cut(injection.parameters, nodes)
         if given_cut is not None:
             return given_cut
-        if act.targets:
-            names = resolve_targets(self._world, act, primaries)
+        if injection.targets:
+            names = resolve_roles(self.world, injection, primaries)
             group = [node for node in nodes if node in names]
             return cut_between(group, [node for node in nodes if node not in group])
-        shape = act.parameters.get("shape", "random-halves")
+        shape = injection.parameters.get("shape", "random-halves")
         if shape not in SHAPES:
             raise HarnessError(str(UnknownName("partition shape", str(shape), SHAPES)))
         leader = primaries[0] if primaries else None
-        return SHAPES[shape](nodes, self._world.random.stream("partition", act.id), leader)
+        return SHAPES[shape](nodes, self.world.random.stream("partition", injection.id), leader)
 
-    async def start(self, act: Act) -> Outcome:
+    async def start(self, injection: Injection) -> Sequence[Proof]:
         """Probe the links, cut them, and probe them again."""
-        primaries = await self._world.running.primaries()
-        cut = self._choose_cut(act, primaries)
-        if act.parameters.get("shape") == _NEXT_LEADER:
-            for earlier in self._ledger.active_entries("partition"):
-                await self._ledger.end("partition", earlier.id)
-        net = self._world.testbed.net
-        heal = partial(net.heal, act.id)
-        if not _has_probes(act):
-            entry = self._record_start(act, links=cut, undo=heal)
-            await net.cut(act.id, cut)
+        primaries = await self.world.running.primaries()
+        cut = self._choose_cut(injection, primaries)
+        injection.targets = ()
+        injection.parameters.pop("grudge", None)
+        injection.parameters["cut"] = [list(link) for link in cut]
+        if injection.parameters.get("shape") == _NEXT_LEADER:
+            for earlier in self.ledger.active_entries(self.name):
+                await self.ledger.end(self.name, earlier.id)
+        net = self.world.testbed.net
+        heal = partial(net.heal, injection.id)
+        if not injection.parameters.get("proof", True):
+            entry = self.record(injection, links=cut, undo=heal)
+            await net.cut(injection.id, cut)
             if net.counts_at_once:
                 entry.start_data = await net.counts()
-            return (), _resolved_parameters(act, cut), ()
+            return ()
         live_links = tuple(link for link in cut if not self._has_dead_end(link))
-        began_ns = self._world.testbed.time_ns()
-        before = await net.reach(live_links, timeout_s=self._world.election_s)
-        took_s = (self._world.testbed.time_ns() - began_ns) / 1e9
-        self._record_start(act, links=cut, undo=heal)
-        await net.cut(act.id, cut)
+        began_ns = self.world.testbed.time_ns()
+        before = await net.reach(live_links, timeout_s=self.world.election_s)
+        took_s = (self.world.testbed.time_ns() - began_ns) / 1e9
+        self.record(injection, links=cut, undo=heal)
+        await net.cut(injection.id, cut)
         working_links = tuple(link for link in live_links if before.get(link))
         timeout_s = max(
-            0.35 * self._world.election_s,
+            0.35 * self.world.election_s,
             _PROBE_TIMEOUT_FACTOR * took_s if working_links else 0.0,
         )
         after = await net.reach(
-            working_links, timeout_s=min(timeout_s, 2 * self._world.election_s)
+            working_links, timeout_s=min(timeout_s, 2 * self.world.election_s)
         )
         unused_links = await undialled(net, working_links)
-        proofs = [
+        if primaries:
+            injection.parameters["leader"] = primaries[0]
+        return [
             _undialled_proof(link, after.get(link))
             if link in unused_links
-            else self._cut_proof(act.id, link, before.get(link), after.get(link))
+            else self._cut_proof(injection.id, link, before.get(link), after.get(link))
             for link in cut
         ]
-        parameters = _resolved_parameters(act, cut)
-        if primaries:
-            parameters["leader"] = primaries[0]
-        return (), parameters, proofs
 
     def _has_dead_end(self, link: tuple[str, str]) -> bool:
-        return any(self._down(end) is not None for end in self._end_nodes(link))
+        return any(self.down(end) is not None for end in self._end_nodes(link))
 
     def _end_nodes(self, link: tuple[str, str]) -> tuple[str, ...]:
         """The ends of a link that are nodes, not our clients."""
-        return tuple(end for end in link if end in self._world.testbed.nodes)
+        return tuple(end for end in link if end in self.world.testbed.nodes)
 
     def _cut_proof(
         self,
@@ -344,39 +339,40 @@ class PartitionFamily(BundledFamily):
         target = f"{link[0]}->{link[1]}"
         if arrived_before is not True:
             words = "no probe arrived before" if arrived_before is False else "not probed"
-            proof = self._masked(target, None, words, nodes=self._end_nodes(link))
-            other_fault = self._ledger.disturbance(link, Harm.LINKS, except_id=id_)
+            proof = self.proof(target, None, words, nodes=self._end_nodes(link))
+            other_fault = self.ledger.disturbance(link, Harm.LINKS, except_id=id_)
             return (
                 proof
                 if proof.masked
                 else Proof(target=target, masked=other_fault, observed=words)
             )
         effective = None if arrived_after is None else not arrived_after
-        return self._masked(
+        return self.proof(
             target, effective, _PROBE_TEXTS[arrived_after], nodes=self._end_nodes(link)
         )
 
-    async def stop(self, act: Act) -> Outcome:
+    async def stop(self, injection: Injection) -> Sequence[Proof]:
         """Heal the partition, and check by probes that the links work again."""
-        entry = self._entry(act)
-        counts = await self._world.testbed.net.counts() if entry is not None else {}
-        await self._ledger.end(act.fault, act.id)
-        cut = tuple((str(i), str(j)) for i, j in act.parameters.get("cut", ()))
+        injection.targets = ()
+        entry = self.entry(injection)
+        counts = await self.world.testbed.net.counts() if entry is not None else {}
+        await self.undo(injection)
+        cut = tuple((str(i), str(j)) for i, j in injection.parameters.get("cut", ()))
         if entry is not None:
-            return (), act.parameters, [self._count_proof(entry, link, counts) for link in cut]
-        if not _has_probes(act):
-            return (), act.parameters, ()
+            return [self._count_proof(entry, link, counts) for link in cut]
+        if not injection.parameters.get("proof", True):
+            return ()
         live_links = tuple(link for link in cut if not self._has_dead_end(link))
-        reached = await self._world.testbed.net.reach(
-            live_links, timeout_s=self._world.election_s
+        reached = await self.world.testbed.net.reach(
+            live_links, timeout_s=self.world.election_s
         )
-        return (), act.parameters, [self._heal_proof(link, reached.get(link)) for link in cut]
+        return [self._heal_proof(link, reached.get(link)) for link in cut]
 
     def _count_proof(self, entry: Entry, link: tuple[str, str], counts: Counts) -> Proof:
         """The proof by counts: no message that was sent while the link was cut arrived."""
         first, last = entry.start_data.get(link, LinkCount()), counts.get(link, LinkCount())
         sent, received = last.sent - first.sent, last.received - first.received
-        other_fault = self._ledger.disturbance(
+        other_fault = self.ledger.disturbance(
             link, Harm.LINKS | HOLDS, since_event=entry.start_event, except_id=entry.id
         )
         words = f"{sent} sent, {received} arrived"
@@ -389,9 +385,13 @@ class PartitionFamily(BundledFamily):
 
     def _heal_proof(self, link: tuple[str, str], has_arrived: bool | None) -> Proof:
         target = f"{link[0]}->{link[1]}"
-        other_fault = self._ledger.disturbance(link, Harm.LINKS)
+        other_fault = self.ledger.disturbance(link, Harm.LINKS)
         if has_arrived is not True and other_fault is not None:
             return Proof(target=target, masked=other_fault, observed="no probe arrived")
-        return self._masked(
+        return self.proof(
             target, has_arrived, _PROBE_TEXTS[has_arrived], nodes=self._end_nodes(link)
         )
+
+
+NEMESES = {"partition": Partition}
+OPTIONS = PartitionOptions.declarations()

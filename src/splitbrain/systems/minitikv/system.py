@@ -100,6 +100,7 @@ class Minitikv(System):
     name = "minitikv"
     vocabularies = frozenset({"kv", "txn"})
     checks = frozenset({"replicas"})
+    faults_of = "minitikv"
     admin_actions = frozenset(
         {
             "transfer-leader",

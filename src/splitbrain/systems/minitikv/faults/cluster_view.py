@@ -1,4 +1,4 @@
-"""What the nodes of a cluster report about its regions and its placement driver.
+"""What the nodes report about regions and the placement driver, and the roles that depend on it.
 
 Nodes are queried through their control sockets, never through the system's ``admin``, which some faults
 use.  So an admin action without effect cannot look effective here.
@@ -6,33 +6,18 @@ use.  So an admin action without effect cannot look effective here.
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Iterable, Mapping
-from typing import Any
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from typing import Any, ClassVar
 
 import msgspec
 
+from splitbrain.contracts.fault import Injection
+from splitbrain.contracts.spec import TestSpec
+from splitbrain.contracts.system import System
 from splitbrain.contracts.test import World
-from splitbrain.errors import Unsupported
-from splitbrain.nemesis.base import Act
-
-_PD_ROLES = frozenset({"pd-leader", "pd", "pds"})
-"""The leader of the placement driver, one of its members, and all of them."""
-
-_PD_SHAPES = {"isolate-pd-leader": "pd-leader", "isolate-pds": "pds"}
-"""Partition shapes that isolate these nodes."""
-
-PD_NAMES = _PD_ROLES | _PD_SHAPES.keys()
-"""Targets and shapes that need a placement driver."""
-
-_REPLY_TIMEOUT_S = 0.5
-
-_BUSY_WAIT_T, _BUSY_POLLS = 2.4, 48
-"""How many election timeouts to wait for a busy node, and how often to poll..."""
-_CALM_SHARE = 0.5
-"""... and for which share of that time, if every region has a leader."""
-
-_CANDIDATE_ROLES = frozenset({"pre_candidate", "candidate"})
+from splitbrain.nemesis.targets import REPLY_TIMEOUT_S, SystemFaults, ask_all
+from splitbrain.systems.minitikv.node_roles import has_pd
+from splitbrain.systems.minitikv.options import PdOptions
 
 
 class Region(msgspec.Struct, frozen=True, kw_only=True):
@@ -53,23 +38,6 @@ class Region(msgspec.Struct, frozen=True, kw_only=True):
     start: bytes
     end: bytes
     peers: tuple[str, ...]
-
-
-async def ask_all(world: World, verb: str) -> Mapping[str, Mapping[str, Any]]:
-    """The replies of all running nodes that reply, by node."""
-
-    async def ask(name: str) -> Mapping[str, Any]:
-        node = world.testbed.node(name)
-        if node.state().status != "running":
-            return {}
-        try:
-            return await node.control(verb, {}, timeout_s=_REPLY_TIMEOUT_S)
-        except (ConnectionError, TimeoutError, ValueError):
-            return {}
-
-    names = world.spec.nodes
-    answers = await asyncio.gather(*map(ask, names))
-    return {name: answer for name, answer in zip(names, answers, strict=True) if answer}
 
 
 async def regions(world: World) -> Mapping[int, Region]:
@@ -107,9 +75,7 @@ async def written_keys(world: World, region: Region) -> tuple[bytes, ...]:
     """The most recently written keys at which the region can be split, as stored, in order."""
     node = world.testbed.node(region.leader)
     try:
-        answer = await node.control(
-            "written", {"region": region.id}, timeout_s=_REPLY_TIMEOUT_S
-        )
+        answer = await node.control("written", {"region": region.id}, timeout_s=REPLY_TIMEOUT_S)
     except (ConnectionError, TimeoutError, ValueError):  # also where a system cannot tell
         return ()
     keys = map(bytes.fromhex, answer.get("keys", ()))
@@ -142,93 +108,92 @@ async def stores(world: World) -> Mapping[str, Mapping[str, Any]]:
     return {report["node"]: report for report in reports.values()}
 
 
-def is_in_transition(status: Mapping[str, Any]) -> bool:
-    """Whether a node is in the middle of an election, a leader transfer, a merge or a change of peers.
-
-    >>> is_in_transition({"regions": {"1": {"role": "leader", "transferee": "n2"}}})
-    True
-    >>> is_in_transition({"role": "leader"})
-    False
-    """
-    states = [status, status.get("member", {}), *status.get("regions", {}).values()]
-    return any(
-        state.get("role") in _CANDIDATE_ROLES
-        or any(state.get(name) for name in ("transferee", "merging", "outgoing"))
-        for state in states
+def missing_pd(spec: TestSpec) -> str | None:
+    """Why a test has no placement driver, or None if it has one."""
+    if has_pd(spec):
+        return None
+    return (
+        f"needs a placement driver, and {spec.system} under the workload {spec.workload!r} has "
+        "none by default; give it one by --option pd=beside"
     )
 
 
-def _all_regions_led(statuses: Iterable[Mapping[str, Any]]) -> bool:
-    """Whether every region has a leader."""
-    roles = [
-        (number, region.get("role"))
-        for status in statuses
-        for number, region in status.get("regions", {}).items()
-    ]
-    return {number for number, _ in roles} == {n for n, role in roles if role == "leader"}
+class MinitikvFaults(SystemFaults):
+    """``pd-leader`` leads the placement driver, ``pd`` is one of its members, ``pds`` are all."""
 
+    roles = ("pd-leader", "pd", "pds")
+    shapes: ClassVar[Mapping[str, str]] = {
+        "isolate-pd-leader": "pd-leader",
+        "isolate-pds": "pds",
+    }
+    wave_faults = ("transfer", "split", "merge", "move-peer")
+    sampled_faults = (
+        *SystemFaults.sampled_faults,
+        "client-pause",
+        "client-drop",
+        "gc",
+        "pd-transfer",
+    )
 
-async def _wait_for_busy_node(world: World, act: Act) -> str | None:
-    """Wait for a node for which ``is_in_transition`` is true; None: there was none in time."""
-    for poll in range(_BUSY_POLLS):
-        try:
-            statuses = await ask_all(world, "status")
-        except Unsupported:
-            return None
-        if poll > _CALM_SHARE * _BUSY_POLLS and _all_regions_led(statuses.values()):
-            return None
-        busy_nodes = [name for name, status in statuses.items() if is_in_transition(status)]
-        if busy_nodes:
-            return world.random.stream("busy", act.id).choice(busy_nodes)
-        if not statuses:
-            return None  # this system's nodes do not report their state
-        await asyncio.sleep(_BUSY_WAIT_T * world.election_s / _BUSY_POLLS)
-    return None
+    def missing(self, spec: TestSpec, system: System) -> str | None:
+        if "pd-transfer-leader" not in system.admin_actions:
+            return f"needs a placement driver, and {spec.system} has none"
+        return missing_pd(spec)
 
+    def unsuitable(self, spec: TestSpec) -> Collection[str]:
+        """Too few replicas cannot lose a store, and a single one cannot hand over its leadership."""
+        replicas = PdOptions.given(spec).replicas
+        if replicas == 1:
+            return ("replace-store", "transfer", "shuffle-leaders", "evict-leader")
+        return ("replace-store",) if replicas == 2 else ()
 
-async def _leader_or_running_node(world: World, act: Act) -> str:
-    """The leader if it runs, else a random running node, else any node."""
-    running = [
-        name
-        for name in world.client_nodes
-        if world.testbed.node(name).state().status == "running"
-    ]
-    leaders = [name for name in await world.running.primaries() if name in running]
-    if leaders:
-        return leaders[0]
-    return world.random.stream("alive", act.id).choice(running or list(world.client_nodes))
+    def is_busy(self, status: Mapping[str, Any]) -> bool:
+        """Whether a node is in an election, a leader transfer, a merge or a change of peers.
 
-
-async def resolve_cluster_roles(world: World, act: Act) -> Act:
-    """The act with the roles ``busy``, ``pd-leader``, ``pd`` and ``pds`` replaced by nodes.
-
-    If the placement driver has no leader, any of its members is chosen; if no node is busy, the leader.
-    """
-    if "busy" in act.targets:
-        node = await _wait_for_busy_node(world, act) or await _leader_or_running_node(
-            world, act
+        >>> MinitikvFaults().is_busy({"regions": {"1": {"role": "leader", "transferee": "n2"}}})
+        True
+        >>> MinitikvFaults().is_busy({"role": "leader"})
+        False
+        """
+        states = [status, status.get("member", {}), *status.get("regions", {}).values()]
+        return any(map(super().is_busy, states)) or any(
+            state.get(key) for state in states for key in ("transferee", "merging", "outgoing")
         )
-        targets = tuple(node if name == "busy" else name for name in act.targets)
-        act = msgspec.structs.replace(act, targets=targets)
-    shape = str(act.parameters.get("shape", ""))
-    targets = act.targets or ((_PD_SHAPES[shape],) if shape in _PD_SHAPES else ())
-    if not act.start or _PD_ROLES.isdisjoint(targets):
-        return act
-    statuses = await members(world)
-    pd_nodes = [name for name in world.spec.nodes if name not in world.client_nodes]
-    # Members may also run on stores, which only their status shows.
-    member_nodes = pd_nodes or sorted(statuses)
-    stream = world.random.stream("pd-leader", act.id)
-    # If no member replies, or there is none, a store is chosen.
-    member = stream.choice(member_nodes or list(world.client_nodes))
-    resolved_targets: list[str] = []
-    for target in targets:
-        if target == "pds":
-            resolved_targets += member_nodes or [member]
-        elif target == "pd":
-            resolved_targets.append(member)
-        else:
-            resolved_targets.append(
-                (pd_leader(statuses) or member) if target == "pd-leader" else target
-            )
-    return msgspec.structs.replace(act, targets=tuple(dict.fromkeys(resolved_targets)))
+
+    def is_calm(self, statuses: Iterable[Mapping[str, Any]]) -> bool:
+        """Whether every region has a leader."""
+        roles = [
+            (number, region.get("role"))
+            for status in statuses
+            for number, region in status.get("regions", {}).items()
+        ]
+        return {number for number, _ in roles} == {n for n, role in roles if role == "leader"}
+
+    async def nodes_in_use(self, world: World) -> Sequence[str]:
+        return sorted({region.leader for region in (await regions(world)).values()})
+
+    async def resolve(self, world: World, injection: Injection) -> None:
+        """If the placement driver has no leader, any of its members is chosen."""
+        await super().resolve(world, injection)
+        shape = str(injection.parameters.get("shape", ""))
+        targets = injection.targets or ((self.shapes[shape],) if shape in self.shapes else ())
+        if not any(target in self.roles for target in targets):
+            return
+        statuses = await members(world)
+        pd_nodes = [name for name in world.spec.nodes if name not in world.client_nodes]
+        # Members may also run on stores, which only their status shows.
+        member_nodes = pd_nodes or sorted(statuses)
+        # If no member responds, or there is none, a store is chosen.
+        stream = world.random.stream("pd-leader", injection.id)
+        member = stream.choice(member_nodes or list(world.client_nodes))
+        nodes = {
+            "pd-leader": [pd_leader(statuses) or member],
+            "pd": [member],
+            "pds": member_nodes or [member],
+        }
+        injection.targets = tuple(
+            dict.fromkeys(node for target in targets for node in nodes.get(target, [target]))
+        )
+
+
+SYSTEM_FAULTS = {"minitikv": MinitikvFaults()}

@@ -2,46 +2,38 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Any
 
+from splitbrain.contracts.fault import Injection, Proof
 from splitbrain.env.random import Stream
-from splitbrain.nemesis.base import Act, Draft, Outcome, resolve_targets
-from splitbrain.nemesis.bundled import Description
-from splitbrain.nemesis.needs import Needs
-from splitbrain.systems.minitikv.faults import cluster_view
-from splitbrain.systems.minitikv.faults.admin_actions import AdminActionFamily
+from splitbrain.systems.minitikv.faults.base import (
+    AdminActionFault,
+)
 
 
-class CompactFamily(AdminActionFamily):
-    """start-compact, proven by newer snapshots, unless a region has applied nothing new."""
+class Compact(AdminActionFault):
+    """Proven by newer snapshots, unless a region has applied nothing new."""
 
-    described = (
-        Description(
-            "compact",
-            "nodes take snapshots of their regions and truncate their logs",
-            "log compacted",
-            once=True,
-            slowness=2,
-            needs=Needs(action="compact"),
-        ),
-    )
+    name = "compact"
+    description = "nodes take snapshots of their regions and truncate their logs"
+    legend = "log compacted"
+    admin_action = "compact"
+    slowness = 2
 
-    def draft(self, name: str, stream: Stream) -> Draft:
-        return Draft(fault=name, targets=("stores",), lasting=False, aimed=True)
+    def draw(self, stream: Stream) -> Injection:
+        return Injection(self.name, targets=("stores",), aimed=True)
 
-    async def _carry_out(self, act: Act, stream: Stream) -> Outcome:
-        names = resolve_targets(self._world, act, await self._world.running.primaries())
-        statuses = await cluster_view.ask_all(self._world, "status")
+    async def _carry_out(self, injection: Injection, stream: Stream) -> Sequence[Proof]:
+        names = await self.resolve_targets(injection)
+        statuses = await self.ask_all("status")
         proofs = []
         for name in names:
             old_snapshots = _snapshots(statuses.get(name, {}))
             for number in old_snapshots:
                 await self._attempt(partial(self._admin, "compact", name, region=number))
-            new_snapshots = _snapshots(
-                (await cluster_view.ask_all(self._world, "status")).get(name, {})
-            )
+            new_snapshots = _snapshots((await self.ask_all("status")).get(name, {}))
             advanced_regions = [
                 n
                 for n, (index, _) in new_snapshots.items()
@@ -54,7 +46,7 @@ class CompactFamily(AdminActionFamily):
             proofs.append(
                 self._proof(name, None if is_idle else bool(advanced_regions), observed)
             )
-        return names, act.parameters, proofs
+        return proofs
 
 
 def _snapshots(status: Mapping[str, Any]) -> dict[int, tuple[int, int]]:
@@ -64,3 +56,6 @@ def _snapshots(status: Mapping[str, Any]) -> dict[int, tuple[int, int]]:
         for number, region in status.get("regions", {}).items()
         if "snapshot" in region
     }
+
+
+NEMESES = {"compact": Compact}

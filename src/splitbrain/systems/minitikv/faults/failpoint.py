@@ -1,4 +1,4 @@
-"""start-failpoint: nodes exit at a named step of their own work; the stop restarts them.
+"""Nodes exit at a named step of their own work; the stop restarts them.
 
 The steps are those of ``splitbrain list failpoints``.  The proof is the state of the node's process: in
 simulation it is gone, and on an operating system it has stopped itself and is then killed.  If no node
@@ -10,7 +10,7 @@ Parameters: point; after, which arrival at the step ends the node (1: the next o
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any
@@ -18,13 +18,13 @@ from typing import Any
 import msgspec
 
 from splitbrain.cluster.failpoints import PD_POINTS, STORE_POINTS
-from splitbrain.contracts.fault import Proof
+from splitbrain.contracts.fault import Injection, Proof
 from splitbrain.env.random import Stream
 from splitbrain.errors import RequestError, UnknownName
-from splitbrain.nemesis.base import Act, Draft, Outcome, resolve_targets
-from splitbrain.nemesis.bundled import BundledFamily, Description
+from splitbrain.nemesis.base import FaultInjector
 from splitbrain.nemesis.ledger import HOLDS, Harm
-from splitbrain.nemesis.needs import Needs
+from splitbrain.nemesis.targets import resolve_roles
+from splitbrain.systems.minitikv.node_roles import has_pd
 
 _STORE_STEPS = (
     "before-append",
@@ -53,22 +53,18 @@ _WAIT_T = 2.0
 """How many election timeouts a start waits for its effect, and how often it polls."""
 
 
-class FailPointFamily(BundledFamily):
+class FailPoint(FaultInjector):
     """Arms steps by ``RunningSystem.admin`` and observes nodes by ``Node.observe``."""
 
-    described = (
-        Description(
-            "failpoint",
-            "a node exits at a named step (splitbrain list failpoints); restarted later",
-            "node exited at a step",
-            harm=Harm.ENDING,
-            needs=Needs(action="failpoint-arm"),
-        ),
-    )
+    name = "failpoint"
+    description = "a node exits at a named step (splitbrain list failpoints); restarted later"
+    legend = "node exited at a step"
+    admin_action = "failpoint-arm"
+    harm = Harm.ENDING
 
-    def draft(self, name: str, stream: Stream) -> Draft:
+    def draw(self, stream: Stream) -> Injection:
         """A step that some node reaches soon, and how many arrivals there end the node."""
-        spec = self._world.spec
+        spec = self.world.spec
         leader_steps, pd_steps = (
             (_TXN_STEPS, _PD_STEPS_WITH_TIMESTAMPS)
             if spec.vocabulary == "txn"
@@ -76,7 +72,7 @@ class FailPointFamily(BundledFamily):
         )
         groups = (
             (_STORE_STEPS, leader_steps, pd_steps)
-            if spec.driven
+            if has_pd(spec)
             else (_STORE_STEPS, leader_steps)
         )
         points = stream.choice(groups)
@@ -88,21 +84,21 @@ class FailPointFamily(BundledFamily):
             "point": point,
             "after": stream.choice((1, 1, 2, 5)) if is_frequent else 1,
         }
-        return Draft(fault="failpoint", targets=(target,), parameters=parameters, aimed=True)
+        return Injection(self.name, targets=(target,), parameters=parameters, aimed=True)
 
-    async def start(self, act: Act) -> Outcome:
+    async def start(self, injection: Injection) -> Sequence[Proof]:
         """Arm the step on the targets, and wait a while for them to reach it."""
-        point = str(act.parameters.get("point", "before-apply"))
+        point = str(injection.parameters.get("point", "before-apply"))
         if point not in PD_POINTS and point not in STORE_POINTS:
             raise UnknownName("fail point", point, [*STORE_POINTS, *PD_POINTS])
-        after = int(act.parameters.get("after", 1))
+        after = int(injection.parameters.get("after", 1))
         if after < 0:
             raise RequestError(f"fault failpoint: after={after} is less than 0")
-        names = await self._nodes_with_step(act, point)
-        proofs = {n: Proof(target=n, masked=mask) for n in names if (mask := self._down(n))}
+        names = injection.targets = await self._nodes_with_step(injection, point)
+        proofs = {n: Proof(target=n, masked=mask) for n in names if (mask := self.down(n))}
         live_nodes = tuple(name for name in names if name not in proofs)
-        self._record_start(
-            act,
+        self.record(
+            injection,
             nodes=live_nodes,
             undo=partial(self._disarm_and_restart, live_nodes, point),
             start_data=point,
@@ -111,28 +107,28 @@ class FailPointFamily(BundledFamily):
             await self._arm(name, point, after)
             if point.endswith("compact"):
                 with suppress(ConnectionError, TimeoutError, ValueError):
-                    await self._world.running.admin("compact", {"node": name})
+                    await self.world.running.admin("compact", {"node": name})
         for _ in range(_POLLS):
             ended_nodes = [name for name in live_nodes if await self._has_ended(name)]
             if len(ended_nodes) == len(live_nodes):
                 break
-            await asyncio.sleep(_WAIT_T * self._world.election_s / _POLLS)
+            await asyncio.sleep(_WAIT_T * self.world.election_s / _POLLS)
         for name in live_nodes:
             proofs[name] = await self._proof(name, point)
         target_proofs = [proofs[name] for name in names]
         # If no node has reached the step yet, the proof comes with the stop.
         is_proven = any(proof.effective or proof.masked for proof in target_proofs)
-        return names, act.parameters, target_proofs if is_proven else ()
+        return target_proofs if is_proven else ()
 
-    async def stop(self, act: Act) -> Outcome:
+    async def stop(self, injection: Injection) -> Sequence[Proof]:
         """Restart the nodes that have ended, and disarm the others."""
-        entry = self._entry(act)
+        entry = self.entry(injection)
         if entry is None:
-            return await super().stop(act)
+            return await super().stop(injection)
         proofs = []
         for name in entry.nodes:
-            other_fault = self._ledger.disturbance(
-                (name,), HOLDS, since_event=entry.start_event, except_id=act.id
+            other_fault = self.ledger.disturbance(
+                (name,), HOLDS, since_event=entry.start_event, except_id=injection.id
             )
             masked_proof = Proof(
                 target=name, masked=other_fault, observed=f"{name} was held by {other_fault}"
@@ -140,32 +136,32 @@ class FailPointFamily(BundledFamily):
             proofs.append(
                 masked_proof if other_fault else await self._proof(name, entry.start_data)
             )
-        await self._ledger.end(act.fault, act.id)
-        return act.targets, act.parameters, proofs
+        await self.undo(injection)
+        return proofs
 
-    async def _nodes_with_step(self, act: Act, point: str) -> tuple[str, ...]:
+    async def _nodes_with_step(self, injection: Injection, point: str) -> tuple[str, ...]:
         """A role such as ``one`` may choose nodes without a store, which lack a store's steps."""
-        world = self._world
+        world = self.world
         primaries = await world.running.primaries()
-        names = resolve_targets(world, act, primaries)
+        names = resolve_roles(world, injection, primaries)
         if point in PD_POINTS:
             return names
-        stores = tuple(n for n in names if n in world.client_nodes or n in act.targets)
-        any_store = msgspec.structs.replace(act, targets=("store",))
-        return stores or resolve_targets(world, any_store, primaries)
+        stores = tuple(n for n in names if n in world.client_nodes or n in injection.targets)
+        any_store = msgspec.structs.replace(injection, targets=("store",))
+        return stores or resolve_roles(world, any_store, primaries)
 
     async def _disarm_and_restart(self, names: tuple[str, ...], point: str) -> None:
         for name in names:
-            if self._world.testbed.node(name).state().status == "paused":
-                self._ledger.heal_later(name, partial(self._disarm_and_restart, (name,), point))
+            if self.world.testbed.node(name).state().status == "paused":
+                self.ledger.heal_later(name, partial(self._disarm_and_restart, (name,), point))
             elif not await self._has_ended(name):
                 await self._arm(name, point, 0)
-            elif self._ledger.disturbance((name,), HOLDS) is None:
-                await self._world.testbed.node(name).restart()
+            elif self.ledger.disturbance((name,), HOLDS) is None:
+                await self.world.testbed.node(name).restart()
 
     async def _has_ended(self, name: str) -> bool:
         """Whether the node has ended; kills it if it has stopped itself."""
-        node = self._world.testbed.node(name)
+        node = self.world.testbed.node(name)
         status = node.state().status
         if status == "running" and (await node.observe()).process == "stopped":
             await node.kill()
@@ -198,8 +194,11 @@ class FailPointFamily(BundledFamily):
         prefix = "pd-" if point in PD_POINTS else ""
         arguments = {"node": name, "point": point, **further_arguments}
         try:
-            return await self._world.running.admin(f"{prefix}failpoint-{verb}", arguments)
+            return await self.world.running.admin(f"{prefix}failpoint-{verb}", arguments)
         except (ConnectionError, TimeoutError):
             return {}
         except ValueError as refusal:
             return {"refusal": str(refusal)}
+
+
+NEMESES = {"failpoint": FailPoint}

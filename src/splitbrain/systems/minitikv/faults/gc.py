@@ -7,56 +7,46 @@ is the minimum age of the versions to collect; by default it is longer than any 
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 
-from splitbrain.contracts.fault import Proof
+from splitbrain.contracts.fault import Injection, Proof
 from splitbrain.env.random import Stream
 from splitbrain.errors import Definite
-from splitbrain.nemesis.base import Act, Draft, Outcome
-from splitbrain.nemesis.bundled import Description
-from splitbrain.nemesis.needs import Needs
-from splitbrain.systems.minitikv.faults import cluster_view
-from splitbrain.systems.minitikv.faults.admin_actions import AdminActionFamily
+from splitbrain.systems.minitikv.faults.base import (
+    AdminActionFault,
+)
 
 _TRIES = 5
 """Attempts, two election timeouts apart: at first no version may be old enough."""
 
 
-class GcFamily(AdminActionFamily):
-    """start-gc, proven by how many versions each store reports as removed.
+class GarbageCollection(AdminActionFault):
+    """Proven by how many versions each store reports as removed.
 
     A store that advanced its safe point without finding garbage proves nothing either way.
     """
 
-    described = (
-        Description(
-            "gc",
-            "versions older than a few seconds are collected at once",
-            "garbage collected",
-            in_sample=4,
-            once=True,
-            slowness=2,
-            needs=Needs(action="gc", transactions=True),
-        ),
-    )
+    name = "gc"
+    description = "versions older than a few seconds are collected at once"
+    legend = "garbage collected"
+    admin_action = "gc"
+    needs_transactions = True
+    slowness = 2
 
-    def draft(self, name: str, stream: Stream) -> Draft:
+    def draw(self, stream: Stream) -> Injection:
         """All stores; the minimum age is drawn when the fault starts."""
-        parameters = {"running": True}
-        return Draft(
-            fault="gc", targets=("all",), parameters=parameters, lasting=False, aimed=True
-        )
+        return Injection(self.name, ("all",), {"running": True}, aimed=True)
 
-    async def _carry_out(self, act: Act, stream: Stream) -> Outcome:
+    async def _carry_out(self, injection: Injection, stream: Stream) -> Sequence[Proof]:
         """Run a round, and wait until every store has removed something."""
-        world = self._world
+        world = self.world
         before = await self._reports()
-        parameters = dict(act.parameters)
+        parameters = injection.parameters
         if parameters.pop("running", False):
             # From 0.01 election timeouts, shorter than an ordinary commit, to 1.
-            exponent = world.random.stream("gc", act.id).uniform(-2.0, 0.0)
+            exponent = world.random.stream("gc", injection.id).uniform(-2.0, 0.0)
             parameters["life_s"] = round(world.election_s * 10.0**exponent, 4)
         request = {name: parameters[name] for name in ("life_s",) if name in parameters}
 
@@ -71,12 +61,12 @@ class GcFamily(AdminActionFamily):
 
         await self._repeat_until(run_gc, observe, rounds=_TRIES)
         now = await self._reports()
-        proofs = [self._store_proof(name, before, now) for name in world.client_nodes]
-        return world.client_nodes, parameters, proofs
+        injection.targets = world.client_nodes
+        return [self._store_proof(name, before, now) for name in world.client_nodes]
 
     async def _reports(self) -> Mapping[str, Mapping[str, Any]]:
         """The garbage collector's status on each store that has regions."""
-        statuses = await cluster_view.ask_all(self._world, "status")
+        statuses = await self.ask_all("status")
         return {
             name: status["gc"] for name, status in statuses.items() if status.get("regions")
         }
@@ -109,3 +99,6 @@ def _removed_count(
         int(before.get(name, {}).get("collected", 0)),
     )
     return count - old_count if count >= old_count else count
+
+
+NEMESES = {"gc": GarbageCollection}

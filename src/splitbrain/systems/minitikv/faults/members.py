@@ -1,6 +1,6 @@
 """Membership changes of a Raft group, without a placement driver, which would make one at a time.
 
-change-members  the first region gets other voters: one after the other, or all by a joint change
+The first region gets other voters: one after the other, or all by a joint change.
 
 The next change is requested without waiting for the last one, and another fault may request different
 members meanwhile.  The leader has to refuse overlapping changes.
@@ -11,13 +11,17 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence, Set
 from typing import Any
 
+from splitbrain.contracts.fault import Injection, Proof
 from splitbrain.contracts.spec import TestSpec
+from splitbrain.contracts.system import System
 from splitbrain.env.random import Stream
-from splitbrain.nemesis.base import Act, Outcome
-from splitbrain.nemesis.bundled import NEW_MEMBERS, Description
-from splitbrain.nemesis.needs import Needs
 from splitbrain.systems.minitikv.faults import cluster_view
-from splitbrain.systems.minitikv.faults.admin_actions import AdminActionFamily
+from splitbrain.systems.minitikv.faults.base import (
+    NEW_MEMBERS,
+    RegionFault,
+)
+from splitbrain.systems.minitikv.faults.cluster_view import Region
+from splitbrain.systems.minitikv.node_roles import has_pd
 
 _FIRST_ID = 1001
 """The first id of new peers, larger than those with which the cluster starts."""
@@ -30,12 +34,6 @@ _JOINT_ROLES = frozenset({"incoming_voter", "demoting_voter"})
 
 Step = tuple[bool, list[list[Any]]]
 """A request: whether it is a joint change, and the changes."""
-
-
-def _driver_conflict(spec: TestSpec, stores: int) -> str | None:
-    if not spec.driven:
-        return None
-    return "needs a cluster without placement driver, which would change the members back"
 
 
 def steps(
@@ -78,34 +76,39 @@ def steps(
         yield from ((False, [["remove", node, 0]]) for node in leaving_voters if node != leader)
 
 
-class MemberFamily(AdminActionFamily):
-    described = (
-        Description(
-            "change-members",
-            "voters join and leave a Raft group, singly or several at once",
-            "members changed",
-            once=True,
-            slowness=2,
-            is_instant=True,
-            caused_moments=NEW_MEMBERS,
-            needs=Needs(action="peers", stores=3, extra_check=_driver_conflict),
-        ),
-    )
+class ChangeMembers(RegionFault):
+    name = "change-members"
+    description = "voters join and leave a Raft group, singly or several at once"
+    legend = "members changed"
+    admin_action = "peers"
+    min_stores = 3
+    slowness = 2
+    is_instant = True
+    caused_moments = NEW_MEMBERS
 
     _next_id = _FIRST_ID
 
-    async def _carry_out(self, act: Act, stream: Stream) -> Outcome:
-        regions = await self._regions_with_leader()
-        if not regions:
-            return self._no_leader_outcome(act)
+    @classmethod
+    def missing(cls, spec: TestSpec, system: System) -> str | None:
+        if reason := super().missing(spec, system):
+            return reason
+        if has_pd(spec):
+            return (
+                "needs a cluster without placement driver, which would change the members back"
+            )
+        return None
+
+    async def _change(
+        self, injection: Injection, regions: Mapping[int, Region], stream: Stream
+    ) -> Proof:
         number, region = next(iter(regions.items()))
-        nodes = self._world.client_nodes
+        nodes = self.world.client_nodes
         random_voters = stream.sample(nodes, stream.randint(min(2, len(nodes)), len(nodes)))
         if set(random_voters) == set(region.peers):
             random_voters = [
                 node for node in nodes if (node in random_voters) != (node == random_voters[0])
             ]
-        new_voters = frozenset(act.parameters.get("voters", random_voters))
+        new_voters = frozenset(injection.parameters.get("voters", random_voters))
         joint = stream.random() < _JOINT_PROBABILITY
 
         async def change() -> None:
@@ -143,20 +146,19 @@ class MemberFamily(AdminActionFamily):
         observation = await self._repeat_until(
             change, observe, rounds=_ROUNDS, round_t=_ROUND_T
         )
-        parameters = {**act.parameters, "voters": sorted(new_voters)}
-        words = observation or f"region {number} has not got the voters that were asked for"
-        proof = self._proof(region.leader, bool(observation), words)
-        return (region.leader,), parameters, (proof,)
+        injection.parameters["voters"] = sorted(new_voters)
+        failure = f"region {number} has not got the voters that were asked for"
+        return self._conclude(injection, region.leader, observation, failure)
 
     async def _peers(
         self, number: int
     ) -> tuple[str, Sequence[int], Mapping[str, tuple[int, str]]]:
         """The region's leader, and according to it the epoch and each peer's id and role, by node."""
-        region = (await cluster_view.regions(self._world)).get(number)
+        region = (await cluster_view.regions(self.world)).get(number)
         if region is None:
             return "", (), {}
-        region_reports = await cluster_view.ask_all(self._world, "regions")
-        nodes = self._world.client_nodes
+        region_reports = await self.ask_all("regions")
+        nodes = self.world.client_nodes
         for answer in region_reports.get(region.leader, {}).get("regions", ()):
             if answer["id"] == number:
                 peers = answer.get("peers", ())
@@ -166,3 +168,6 @@ class MemberFamily(AdminActionFamily):
                     {nodes[store - 1]: (id_, role) for id_, store, role in peers},
                 )
         return "", (), {}
+
+
+NEMESES = {"change-members": ChangeMembers}

@@ -1,24 +1,23 @@
-"""The placement driver splits, merges and moves regions while clients work.
-
-split          a region is split in two: at its middle, at a random key, or at one that clients write
-merge          a region is merged into a neighbour, after its peers have moved to the neighbour's stores
-move-peer      a region's peer is replaced by one on another store
-shuffle-peers  a peer of each region is replaced by one on another store
-"""
+"""The placement driver splits, merges and moves regions while clients work."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
+from typing import ClassVar
 
 from splitbrain.cluster.mvcc.codec import decode_key, encode_key
-from splitbrain.contracts.fault import Proof
+from splitbrain.contracts.fault import Injection, Proof
 from splitbrain.contracts.spec import TestSpec
+from splitbrain.contracts.system import System
 from splitbrain.env.random import Stream
-from splitbrain.nemesis.base import Act, Outcome
-from splitbrain.nemesis.bundled import MERGE, NEW_MEMBERS, SPLIT, Description
-from splitbrain.nemesis.needs import Needs, fills_all_stores
 from splitbrain.systems.minitikv.faults import cluster_view
-from splitbrain.systems.minitikv.faults.admin_actions import AdminActionFamily
+from splitbrain.systems.minitikv.faults.base import (
+    MERGE,
+    NEW_MEMBERS,
+    SPLIT,
+    RegionFault,
+    fills_all_stores,
+)
 from splitbrain.systems.minitikv.faults.cluster_view import Region
 
 _WRITTEN_KEY_SHARE = 0.5
@@ -74,99 +73,45 @@ def _between(start: bytes, end: bytes, share: float) -> bytes:
     return min(middle, (1 << 64) - 1).to_bytes(8, "big")
 
 
-def _missing_free_store(spec: TestSpec, stores: int) -> str | None:
-    if not fills_all_stores(spec, stores):
-        return None
-    return (
-        "needs a store without a peer of the region: raise --nodes, or give --option replicas=3"
+class Split(RegionFault):
+    name = "split"
+    description = (
+        "a region is split in two, at its middle, a random key or one that clients write"
     )
+    legend = "region split"
+    admin_action = "pd-split-region"
+    needs_pd = True
+    slowness = 3
+    caused_moments: ClassVar[tuple[str, ...]] = SPLIT
 
+    async def _change(
+        self, injection: Injection, regions: Mapping[int, Region], stream: Stream
+    ) -> Proof:
+        region = self._choose_region(injection, regions, stream)
+        keys, observation = await self._split(injection.parameters.get("keys"), region, stream)
+        injection.parameters |= {"region": region.id, "keys": keys}
+        return self._conclude(
+            injection, region.leader, observation, f"region {region.id} is whole"
+        )
 
-class RegionFamily(AdminActionFamily):
-    """One-shot faults of a single region."""
-
-    described = (
-        Description(
-            "split",
-            "a region is split in two, at its middle, a random key or one that clients write",
-            "region split",
-            in_waves=2,
-            once=True,
-            slowness=3,
-            caused_moments=SPLIT,
-            needs=Needs(action="pd-split-region", driver=True),
-        ),
-        Description(
-            "merge",
-            "a region is merged into its neighbour",
-            "regions merged",
-            in_waves=3,
-            once=True,
-            slowness=5,
-            caused_moments=MERGE,
-            needs=Needs(action="pd-merge-region", driver=True),
-        ),
-        Description(
-            "move-peer",
-            "a region's peer is replaced by one on another store",
-            "peer replaced",
-            in_waves=4,
-            once=True,
-            slowness=4,
-            caused_moments=NEW_MEMBERS,
-            needs=Needs(
-                action="pd-move-peer",
-                driver=True,
-                stores=4,
-                extra_check=_missing_free_store,
-            ),
-        ),
-        Description(
-            "shuffle-peers",
-            "a peer of each region is replaced by one on another store",
-            "peers shuffled",
-            once=True,
-            slowness=4,
-            caused_moments=NEW_MEMBERS,
-            needs=Needs(
-                action="pd-move-peer",
-                driver=True,
-                stores=4,
-                extra_check=_missing_free_store,
-            ),
-        ),
-    )
-
-    async def _carry_out(self, act: Act, stream: Stream) -> Outcome:
-        regions = await self._regions_with_leader()
-        if not regions:
-            return self._no_leader_outcome(act)
-        if act.fault == "shuffle-peers":
-            return await self._shuffle_peers(act, regions, stream)
-        region = self._choose_region(act, regions, stream)
-        if act.fault == "split":
-            return await self._split(act, region, stream)
-        if act.fault == "merge":
-            return await self._merge(act, region, regions, stream)
-        return await self._move_peer(act, region, stream)
-
-    async def _split(self, act: Act, region: Region, stream: Stream) -> Outcome:
-        """Split a region in two."""
-        encoded = self._world.spec.vocabulary == "txn"
+    async def _split(
+        self, keys: list[str] | None, region: Region, stream: Stream
+    ) -> tuple[list[str] | None, str | None]:
+        """Split a region at these keys or at a random one; returns the keys and the observed effect."""
+        encoded = self.world.spec.vocabulary == "txn"
         random_key = key_between(region.start, region.end, stream.random(), encoded=encoded)
-        keys = act.parameters.get("keys")
         if keys is None:
             at_middle = stream.random() < 2 / 3
             is_narrow = region.start[:8] == region.end[:8]  # it may have a single key
             keys = [random_key.hex()] if random_key and (is_narrow or not at_middle) else []
-            written_keys = await cluster_view.written_keys(self._world, region)
+            written_keys = await cluster_view.written_keys(self.world, region)
             if written_keys and stream.random() < _WRITTEN_KEY_SHARE:
                 keys = [stream.choice(written_keys).hex()]
         was_requested = False
 
         async def split() -> None:
             nonlocal was_requested, keys
-            now = (await cluster_view.regions(self._world)).get(region.id, region)
+            now = (await cluster_view.regions(self.world)).get(region.id, region)
             if (now.start, now.end) != (region.start, region.end):
                 return  # it is split already
             # After a failed request for the middle: the region has too few keys to have one.
@@ -177,7 +122,7 @@ class RegionFamily(AdminActionFamily):
             await self._pd_admin("pd-split-region", **request)
 
         async def observe() -> str | None:
-            now = await cluster_view.regions(self._world)
+            now = await cluster_view.regions(self.world)
             part_ids = [r.id for r in now.values() if _is_within(r, region)]
             pd_region_ids = await self._pd_region_ids()
             is_split = len(part_ids) > 1 and pd_region_ids.issuperset(part_ids)
@@ -188,41 +133,55 @@ class RegionFamily(AdminActionFamily):
             )
 
         observation = await self._repeat_until(split, observe, rounds=_SPLIT_ROUNDS)
-        parameters = {**act.parameters, "region": region.id, "keys": keys}
-        words = observation or f"region {region.id} is whole"
-        proof = self._proof(region.leader, bool(observation), words)
-        return (region.leader,), parameters, (proof,)
+        return keys, observation
 
-    async def _merge(
-        self, act: Act, region: Region, before: Mapping[int, Region], stream: Stream
-    ) -> Outcome:
-        """Merge a region into a neighbour; if it has none, split it first."""
-        neighbours = [
-            neighbour for neighbour in before.values() if are_neighbours(region, neighbour)
-        ]
+    async def _pd_region_ids(self) -> set[int]:
+        """The regions that the placement driver knows."""
+        leader = cluster_view.pd_leader(await cluster_view.members(self.world))
+        if leader is None:
+            return set()
+        node = self.world.testbed.node(leader)
+        try:
+            answer = await node.control("pd-regions", {})
+        except (ConnectionError, TimeoutError, ValueError):
+            return set()
+        return {int(region[0]) for region, *_ in answer["regions"]}
+
+
+class Merge(Split):
+    """The peers first move to the neighbour's stores.  A region without a neighbour is split first."""
+
+    name = "merge"
+    description = "a region is merged into its neighbour"
+    legend = "regions merged"
+    admin_action = "pd-merge-region"
+    slowness = 5
+    caused_moments = MERGE
+
+    async def _change(
+        self, injection: Injection, regions: Mapping[int, Region], stream: Stream
+    ) -> Proof:
+        region = self._choose_region(injection, regions, stream)
+        neighbours = [other for other in regions.values() if are_neighbours(region, other)]
         if not neighbours:
-            await self._split(act, region, stream)
-            now = await cluster_view.regions(self._world)
+            await self._split(injection.parameters.get("keys"), region, stream)
+            now = await cluster_view.regions(self.world)
             region = now.get(region.id, region)
-            neighbours = [
-                neighbour for neighbour in now.values() if are_neighbours(region, neighbour)
-            ]
+            neighbours = [other for other in now.values() if are_neighbours(region, other)]
         if not neighbours:
-            proof = self._proof(region.leader, None, f"region {region.id} has no neighbour")
-            return (region.leader,), act.parameters, (proof,)
+            injection.targets = (region.leader,)
+            return self._proof(region.leader, None, f"region {region.id} has no neighbour")
         by_id = {neighbour.id: neighbour for neighbour in neighbours}
-        merge_target = by_id.get(int(act.parameters.get("into", 0))) or stream.choice(
+        merge_target = by_id.get(int(injection.parameters.get("into", 0))) or stream.choice(
             neighbours
         )
 
         async def merge() -> None:
             nonlocal region, merge_target
-            now = await cluster_view.regions(self._world)
+            now = await cluster_view.regions(self.world)
             source, target = now.get(region.id), now.get(merge_target.id)
             if source is not None and target is not None:
-                neighbours = [
-                    neighbour for neighbour in now.values() if are_neighbours(source, neighbour)
-                ]
+                neighbours = [other for other in now.values() if are_neighbours(source, other)]
                 # One of the two may have been split meanwhile.
                 if target not in neighbours and neighbours:
                     target = stream.choice(neighbours)
@@ -232,7 +191,7 @@ class RegionFamily(AdminActionFamily):
         merged_elsewhere = "one of the two has ended in another one first"
 
         async def observe() -> str | None:
-            now = await cluster_view.regions(self._world)
+            now = await cluster_view.regions(self.world)
             successor = now.get(merge_target.id)
             pd_region_ids = await self._pd_region_ids()
             has_ended = (
@@ -254,34 +213,64 @@ class RegionFamily(AdminActionFamily):
             )
 
         observation = await self._repeat_until(merge, observe, rounds=_MERGE_ROUNDS)
-        parameters = {**act.parameters, "region": region.id, "into": merge_target.id}
-        words = observation or f"region {region.id} has not ended in {merge_target.id}"
-        proof = self._proof(region.leader, bool(observation), words)
+        injection.parameters |= {"region": region.id, "into": merge_target.id}
+        failure = f"region {region.id} has not ended in {merge_target.id}"
+        proof = self._conclude(injection, region.leader, observation, failure)
         if observation == merged_elsewhere:
-            proof = Proof(target=region.leader, masked="another merge", observed=words)
-        return (region.leader,), parameters, (proof,)
+            return Proof(
+                target=region.leader, masked="another merge", observed=merged_elsewhere
+            )
+        return proof
 
-    async def _move_peer(self, act: Act, region: Region, stream: Stream) -> Outcome:
-        given_source = act.parameters.get("from")
+
+class MovePeer(RegionFault):
+    name = "move-peer"
+    description = "a region's peer is replaced by one on another store"
+    legend = "peer replaced"
+    admin_action = "pd-move-peer"
+    needs_pd = True
+    min_stores = 4
+    slowness = 4
+    caused_moments = NEW_MEMBERS
+
+    @classmethod
+    def missing(cls, spec: TestSpec, system: System) -> str | None:
+        if reason := super().missing(spec, system):
+            return reason
+        if fills_all_stores(spec, system):
+            return (
+                "needs a store without a peer of the region: raise --nodes, or give --option "
+                "replicas=3"
+            )
+        return None
+
+    async def _change(
+        self, injection: Injection, regions: Mapping[int, Region], stream: Stream
+    ) -> Proof:
+        region = self._choose_region(injection, regions, stream)
+        given_source = injection.parameters.get("from")
         source = given_source if given_source in region.peers else stream.choice(region.peers)
         destination = self._choose_other_node(
-            act, await self._stores_without(region.peers), "", stream
+            injection, await self._stores_without(region.peers), "", stream
         )
         if destination is None:
             observed = f"region {region.id} has peers on all stores that are up"
-            proof = self._proof(source, None, observed)
-            if proof.masked is None:  # the test began with more stores
-                proof = Proof(target=source, masked="stores that went", observed=observed)
-            return (source,), act.parameters, (proof,)
+            injection.targets = (source,)
+            masked = (
+                self._other_fault() or "stores that went"
+            )  # the test began with more stores
+            return Proof(target=source, masked=masked, observed=observed)
 
         async def move() -> None:
             nonlocal source, destination
-            now = (await cluster_view.regions(self._world)).get(region.id, region).peers
+            now = (await cluster_view.regions(self.world)).get(region.id, region).peers
             if source not in now and destination not in now:  # balancing was faster
                 source = stream.choice(now)
             elif source in now and destination in now:
                 destination = (
-                    self._choose_other_node(act, await self._stores_without(now), "", stream)
+                    self._choose_other_node(
+                        injection, await self._stores_without(now), "", stream
+                    )
                     or destination
                 )
             assert destination is not None
@@ -289,7 +278,7 @@ class RegionFamily(AdminActionFamily):
             await self._pd_admin("pd-move-peer", region=region.id, **stores)
 
         async def observe() -> str | None:
-            now = (await cluster_view.regions(self._world)).get(region.id)
+            now = (await cluster_view.regions(self.world)).get(region.id)
             has_moved = now is not None and destination in now.peers and source not in now.peers
             return (
                 f"peers of region {region.id}: {', '.join(now.peers)}"
@@ -298,34 +287,48 @@ class RegionFamily(AdminActionFamily):
             )
 
         observation = await self._repeat_until(move, observe, rounds=6)
-        parameters = {**act.parameters, "region": region.id, "from": source, "to": destination}
-        words = (
-            observation or f"region {region.id} has not moved from {source} to {destination}"
-        )
-        proof = self._proof(source, bool(observation), words)
+        injection.parameters |= {"region": region.id, "from": source, "to": destination}
+        failure = f"region {region.id} has not moved from {source} to {destination}"
+        proof = self._conclude(injection, source, observation, failure)
         if not observation and region.id not in (
-            await cluster_view.regions(self._world) or (region.id,)
+            await cluster_view.regions(self.world) or regions
         ):
-            proof = Proof(target=source, masked="a merge", observed=words)
-        return (source,), parameters, (proof,)
+            return Proof(target=source, masked="a merge", observed=failure)
+        return proof
 
-    async def _shuffle_peers(
-        self, act: Act, before: Mapping[int, Region], stream: Stream
-    ) -> Outcome:
+    async def _stores_without(self, peers: tuple[str, ...]) -> tuple[str, ...]:
+        """The live stores of the cluster that are not in ``peers``."""
+        live_nodes = await self.ask_all("status")
+        stores = await cluster_view.stores(self.world)
+        removed_stores = {node for node, store in stores.items() if store["state"] != "up"}
+        return tuple(
+            node
+            for node in live_nodes
+            if node in self.world.client_nodes and node not in {*removed_stores, *peers}
+        )
+
+
+class ShufflePeers(MovePeer):
+    name = "shuffle-peers"
+    description = "a peer of each region is replaced by one on another store"
+    legend = "peers shuffled"
+
+    async def _change(
+        self, injection: Injection, regions: Mapping[int, Region], stream: Stream
+    ) -> Proof:
         moves = {
             region.id: (stream.choice(region.peers), stream.choice(free_stores))
-            for region in before.values()
+            for region in regions.values()
             if (free_stores := await self._stores_without(region.peers))
         }
-        names = tuple(dict.fromkeys(source for source, _ in moves.values()))
+        injection.targets = tuple(dict.fromkeys(source for source, _ in moves.values()))
         if not moves:
-            proof = Proof(
+            return Proof(
                 target="cluster", masked="stores that went", observed="no store has room"
             )
-            return names, act.parameters, (proof,)
 
         async def shuffle() -> None:
-            now = await cluster_view.regions(self._world)
+            now = await cluster_view.regions(self.world)
             for region_id, (source, destination) in moves.items():
                 if (
                     region_id in now
@@ -336,46 +339,15 @@ class RegionFamily(AdminActionFamily):
                     await self._pd_admin("pd-move-peer", region=region_id, **stores)
 
         async def observe() -> str | None:
-            now = await cluster_view.regions(self._world)
-            moved_regions = [
-                region_id
-                for region_id in moves
-                if region_id in now
-                and set(now[region_id].peers) != set(before[region_id].peers)
-            ]  # any other peers will do: balancing may be faster
-            return (
-                f"{len(moved_regions)} of {len(before)} regions have other peers"
-                if moved_regions
-                else None
-            )
+            now = await cluster_view.regions(self.world)
+            # Any other peers are accepted, because balancing may be faster.
+            moved = sum(n in now and set(now[n].peers) != set(regions[n].peers) for n in moves)
+            return f"{moved} of {len(regions)} regions have other peers" if moved else None
 
         observation = await self._repeat_until(shuffle, observe, rounds=6)
-        words = observation or f"all {len(before)} regions have the peers that they had"
-        parameters = {**act.parameters, "regions": len(before)}
-        return names, parameters, (self._proof(names[0], bool(observation), words),)
-
-    async def _stores_without(self, peers: tuple[str, ...]) -> tuple[str, ...]:
-        """The live stores of the cluster that are not in ``peers``."""
-        live_nodes = await cluster_view.ask_all(self._world, "status")
-        stores = await cluster_view.stores(self._world)
-        removed_stores = {node for node, store in stores.items() if store["state"] != "up"}
-        return tuple(
-            node
-            for node in live_nodes
-            if node in self._world.client_nodes and node not in {*removed_stores, *peers}
-        )
-
-    async def _pd_region_ids(self) -> set[int]:
-        """The regions that the placement driver knows."""
-        leader = cluster_view.pd_leader(await cluster_view.members(self._world))
-        if leader is None:
-            return set()
-        node = self._world.testbed.node(leader)
-        try:
-            answer = await node.control("pd-regions", {})
-        except (ConnectionError, TimeoutError, ValueError):
-            return set()
-        return {int(region[0]) for region, *_ in answer["regions"]}
+        words = observation or f"all {len(regions)} regions have the peers that they had"
+        injection.parameters["regions"] = len(regions)
+        return self._proof(injection.targets[0], bool(observation), words)
 
 
 def _is_within(part: Region, whole: Region) -> bool:
@@ -428,3 +400,6 @@ def are_neighbours(region: Region, other: Region) -> bool:
     return bool(
         (region.end and region.end == other.start) or (other.end and other.end == region.start)
     )
+
+
+NEMESES = {fault.name: fault for fault in (Split, Merge, MovePeer, ShufflePeers)}

@@ -1,6 +1,6 @@
 """Changes of regions that the placement driver has not planned and does not coordinate with its own.
 
-unplanned-change  a region is split, merged into a neighbour, or one of its voters becomes a learner
+A region is split or merged into a neighbour, or one of its voters becomes a learner.
 
 The placement driver makes one change of a region at a time.  But stores accept requests from others,
 too: from clients that split regions, and from a deposed leader of the placement driver.  Regions into
@@ -13,13 +13,15 @@ from collections.abc import Awaitable, Callable, Mapping
 from typing import Any
 
 from splitbrain.cluster.mvcc.codec import decode_key
-from splitbrain.contracts.fault import Proof
+from splitbrain.contracts.fault import Injection, Proof
 from splitbrain.env.random import Stream
-from splitbrain.nemesis.base import Act, Outcome
-from splitbrain.nemesis.bundled import MERGE, NEW_MEMBERS, SPLIT, Description
-from splitbrain.nemesis.needs import Needs
 from splitbrain.systems.minitikv.faults import cluster_view
-from splitbrain.systems.minitikv.faults.admin_actions import AdminActionFamily
+from splitbrain.systems.minitikv.faults.base import (
+    MERGE,
+    NEW_MEMBERS,
+    SPLIT,
+    RegionFault,
+)
 from splitbrain.systems.minitikv.faults.cluster_view import Region
 from splitbrain.systems.minitikv.faults.regions import are_neighbours, key_between
 
@@ -40,56 +42,56 @@ Change = tuple[
 in the current regions."""
 
 
-class UnplannedFamily(AdminActionFamily):
-    described = (
-        Description(
-            "unplanned-change",
-            "a region is split, merged or loses a voter without the placement driver, even during a "
-            "merge",
-            "region changed",
-            once=True,
-            slowness=2,
-            is_instant=True,
-            preferred_moments=("store-merge-prepared",),
-            caused_moments=(*MERGE, *SPLIT, *NEW_MEMBERS),
-            needs=Needs(action="split", driver=True),
-        ),
+class UnplannedChange(RegionFault):
+    name = "unplanned-change"
+    description = (
+        "a region is split, merged or loses a voter without the placement driver, even during a "
+        "merge"
     )
+    legend = "region changed"
+    admin_action = "split"
+    needs_pd = True
+    slowness = 2
+    is_instant = True
+    preferred_moments = ("store-merge-prepared",)
+    caused_moments = (*MERGE, *SPLIT, *NEW_MEMBERS)
 
-    async def _carry_out(self, act: Act, stream: Stream) -> Outcome:
-        regions = await self._regions_with_leader()
-        if not regions:
-            return self._no_leader_outcome(act)
-        region, is_merge_target = await self._choose(act, regions, stream)
+    async def _change(
+        self, injection: Injection, regions: Mapping[int, Region], stream: Stream
+    ) -> Proof:
+        region, is_merge_target = await self._choose(injection, regions, stream)
         changes = self._changes(region, regions, stream)
         weights = {name: _WEIGHTS[is_merge_target][name] for name in changes}
-        random_name, given_name = stream.weighted(weights), str(act.parameters.get("change"))
+        random_name, given_name = (
+            stream.weighted(weights),
+            str(injection.parameters.get("change")),
+        )
         name = given_name if given_name in changes else random_name
         request, effect = changes[name]
 
         async def observe() -> str | None:
-            return effect(await cluster_view.regions(self._world))
+            return effect(await cluster_view.regions(self.world))
 
         async def request_change() -> None:
-            now = await cluster_view.regions(self._world)
+            now = await cluster_view.regions(self.world)
             if region.id in now and effect(now) is None:
                 await request(now[region.id])
 
         observation = await self._repeat_until(
             request_change, observe, rounds=_ROUNDS, round_t=_ROUND_T
         )
-        parameters = {**act.parameters, "region": region.id, "change": name}
-        words = observation or f"region {region.id} has refused the change: {name}"
-        proof = self._proof(region.leader, bool(observation), words)
+        injection.parameters |= {"region": region.id, "change": name}
+        failure = f"region {region.id} has refused the change: {name}"
+        proof = self._conclude(injection, region.leader, observation, failure)
         if not observation and await self._has_changed(region):
-            proof = Proof(target=region.leader, masked="another change", observed=words)
-        return (region.leader,), parameters, (proof,)
+            return Proof(target=region.leader, masked="another change", observed=failure)
+        return proof
 
     async def _choose(
-        self, act: Act, regions: Mapping[int, Region], stream: Stream
+        self, injection: Injection, regions: Mapping[int, Region], stream: Stream
     ) -> tuple[Region, bool]:
         """A region into which another one is being merged, if there is one; and whether it is one."""
-        statuses = await cluster_view.ask_all(self._world, "status")
+        statuses = await self.ask_all("status")
         merge_target_ids = {
             state.get("merging")
             for status in statuses.values()
@@ -98,9 +100,9 @@ class UnplannedFamily(AdminActionFamily):
         merge_targets = [
             region for number, region in regions.items() if number in merge_target_ids
         ]
-        if merge_targets and "region" not in act.parameters:
+        if merge_targets and "region" not in injection.parameters:
             return stream.choice(merge_targets), True
-        return self._choose_region(act, regions, stream), False
+        return self._choose_region(injection, regions, stream), False
 
     def _changes(
         self, region: Region, regions: Mapping[int, Region], stream: Stream
@@ -121,17 +123,17 @@ class UnplannedFamily(AdminActionFamily):
 
     async def _has_changed(self, before: Region) -> bool:
         """Whether another request has changed the region meanwhile."""
-        now = (await cluster_view.regions(self._world)).get(before.id)
+        now = (await cluster_view.regions(self.world)).get(before.id)
         return now is None or now.epoch != before.epoch
 
     # -- the changes -----------------------------------------------------------------------------
 
     def _split(self, region: Region, share: float) -> Change:
         """Split at a key that clients write; if there is none, at this share of the region's range."""
-        encoded = self._world.spec.vocabulary == "txn"
+        encoded = self.world.spec.vocabulary == "txn"
 
         async def request(now: Region) -> None:
-            written_keys = await cluster_view.written_keys(self._world, now)
+            written_keys = await cluster_view.written_keys(self.world, now)
             key = (
                 written_keys[int(share * len(written_keys))]
                 if written_keys
@@ -165,7 +167,7 @@ class UnplannedFamily(AdminActionFamily):
         """Demote a voter by a joint change, which the placement driver ends; it promotes it again."""
 
         async def request(now: Region) -> None:
-            region_reports = await cluster_view.ask_all(self._world, "regions")
+            region_reports = await self.ask_all("regions")
             peers: Mapping[int, Any] = {
                 store: (peer, report["epoch"])
                 for report in region_reports.get(now.leader, {}).get("regions", ())
@@ -182,3 +184,6 @@ class UnplannedFamily(AdminActionFamily):
             return None if voter in now.peers else f"{voter} is no voter of region {now.id}"
 
         return request, effect
+
+
+NEMESES = {"unplanned-change": UnplannedChange}

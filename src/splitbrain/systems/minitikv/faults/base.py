@@ -1,0 +1,209 @@
+"""The base classes of minitikv's faults, and the trigger points that these faults cause."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
+from typing import Any, ClassVar, Final
+
+import msgspec
+
+from splitbrain.contracts.fault import Injection, Proof
+from splitbrain.contracts.spec import TestSpec
+from splitbrain.contracts.system import System
+from splitbrain.env.random import Stream
+from splitbrain.nemesis.base import FaultInjector
+from splitbrain.nemesis.ledger import HOLDS, Harm
+from splitbrain.nemesis.rotation import RotationOptions
+from splitbrain.systems.minitikv.faults import cluster_view
+from splitbrain.systems.minitikv.faults.cluster_view import Region
+from splitbrain.systems.minitikv.node_roles import RoleOptions, replicas_of
+
+HAND_OVER: Final = ("raft-transfer-asked", "raft-transfer-sent", "raft-transfer-received")
+NEW_MEMBERS: Final = (
+    *("raft-conf-proposed", "raft-joint-entered", "raft-joint-left", "raft-promoted"),
+    *("raft-snapshot-sent", "raft-snapshot-restored"),
+    *("store-peer-created", "store-peer-removed"),
+)
+MERGE: Final = ("store-merge-prepared", "store-merge-waits", "store-merge-committed")
+SPLIT: Final = ("store-split",)
+
+_POLLS, _STORM_POLLS = 20, 4
+_ROUND_T = 2.0
+"""After each attempt the effect is polled this often, within this many election timeouts; less often in
+a storm, where other faults hide it anyway."""
+
+Action = Callable[[], Awaitable[Any]]
+Observe = Callable[[], Awaitable[str | None]]
+
+
+def fills_all_stores(spec: TestSpec, system: System) -> bool:
+    """Whether each region has a peer on every store that is not spare, as with 3 or 5 stores."""
+    running = len(system.client_nodes(spec)) - RoleOptions.of(spec).spares
+    return replicas_of(spec, running) >= running
+
+
+class MinitikvFault(FaultInjector):
+    """Adds the requirements that minitikv's faults have in common."""
+
+    needs_transactions: ClassVar[bool] = False
+    needs_pd: ClassVar[bool] = False
+    min_stores: ClassVar[int] = 1
+
+    @classmethod
+    def missing(cls, spec: TestSpec, system: System) -> str | None:
+        if reason := super().missing(spec, system):
+            return reason
+        if cls.needs_transactions and spec.vocabulary != "txn":
+            return (
+                f"needs transactions, and the workload {spec.workload!r} has none; choose one that "
+                "has, such as append"
+            )
+        if cls.needs_pd and (reason := cluster_view.missing_pd(spec)):
+            return reason
+        if (stores := len(system.client_nodes(spec))) < cls.min_stores:
+            return f"needs {cls.min_stores} nodes or more, and this test has {stores}; raise --nodes"
+        return None
+
+
+class AdminActionFault(MinitikvFault):
+    """Acts through ``RunningSystem.admin`` and observes through ``cluster_view``.
+
+    A leader may refuse an action while its peers lag, so actions are repeated.  While another fault
+    affects a node or a link, no effect is required.
+    """
+
+    one_shot = True
+
+    def draw(self, stream: Stream) -> Injection:
+        """Regions and nodes are chosen when the fault starts."""
+        return Injection(self.name, aimed=True)
+
+    async def start(self, injection: Injection) -> Sequence[Proof]:
+        """Carry out the action.  A missing effect is masked by any fault that was active meanwhile."""
+        start_event = self.ledger.event_count
+        proofs = await self._carry_out(
+            injection, self.world.random.stream("lever", injection.id)
+        )
+        reason = self._other_fault(start_event)
+        return [
+            msgspec.structs.replace(proof, effective=None, masked=reason)
+            if reason and not proof.effective and not proof.masked
+            else proof
+            for proof in proofs
+        ]
+
+    async def _carry_out(self, injection: Injection, stream: Stream) -> Sequence[Proof]:
+        raise NotImplementedError
+
+    def _proof(self, target: str, effective: bool | None, observed: str) -> Proof:
+        """A proof; without effect it is masked if another fault is active anywhere."""
+        reason = None if effective else self._other_fault()
+        return Proof(
+            target=target,
+            effective=None if reason else effective,
+            masked=reason,
+            observed=observed,
+        )
+
+    def _conclude(
+        self, injection: Injection, node: str, observation: str | None, failure: str
+    ) -> Proof:
+        """Make the node the target, and return the proof: the observed effect, or else ``failure``."""
+        injection.targets = (node,)
+        return self._proof(node, bool(observation), observation or failure)
+
+    def _other_fault(self, since_event: int | None = None) -> str | None:
+        nodes = self.world.spec.nodes
+        links = [(i, j) for i in nodes for j in nodes if i != j]
+        reasons = (
+            self.ledger.disturbance(ends, harm, since_event=since_event)
+            for ends, harm in ((nodes, HOLDS), *((link, Harm.LINKS) for link in links))
+        )
+        return next(filter(None, reasons), None)
+
+    # -- actions ---------------------------------------------------------------------------------
+
+    def _store_id(self, node: str) -> int:
+        """The id of a node's store; stores are numbered from 1."""
+        return self.world.client_nodes.index(node) + 1
+
+    async def _admin(self, action: str, node: str, **arguments: Any) -> None:
+        await self.world.running.admin(action, {"node": node, **arguments})
+
+    async def _pd_admin(self, action: str, **arguments: Any) -> None:
+        """Send the action to the leader of the placement driver; nothing if there is no leader."""
+        leader = cluster_view.pd_leader(await cluster_view.members(self.world))
+        if leader is not None:
+            await self._admin(action, leader, **arguments)
+
+    async def _attempt(self, action: Action) -> None:
+        """Carry out the action, and ignore errors: only the observed effect counts."""
+        with suppress(ConnectionError, TimeoutError, ValueError):
+            await action()
+
+    async def _repeat_until(
+        self, action: Action, observe: Observe, *, rounds: int = 2, round_t: float = _ROUND_T
+    ) -> str | None:
+        """Repeat ``action`` until ``observe`` reports its effect, and return that report, or None.
+
+        ``round_t``: the length of a round, in election timeouts.
+        """
+        is_storm = RotationOptions.of(self.world.spec).rotation == "storm"
+        polls = max(1, round((_STORM_POLLS if is_storm else _POLLS) * round_t / _ROUND_T))
+        for _ in range(rounds):
+            await self._attempt(action)
+            for _ in range(polls):
+                observation = await observe()
+                if observation is not None:
+                    return observation
+                await asyncio.sleep(round_t * self.world.election_s / polls)
+        return None
+
+    # -- targets ---------------------------------------------------------------------------------
+
+    async def _regions_with_leader(self) -> Mapping[int, Region]:
+        """The regions that have a leader; waits until there is one (after a kill, for instance)."""
+
+        async def observe() -> str | None:
+            return "led" if await cluster_view.regions(self.world) else None
+
+        await self._repeat_until(lambda: cluster_view.regions(self.world), observe)
+        return await cluster_view.regions(self.world)
+
+    def _choose_other_node(
+        self, injection: Injection, names: tuple[str, ...], excluded: str, stream: Stream
+    ) -> str | None:
+        """``parameters["to"]`` if possible, else a random node other than ``excluded``, or None."""
+        candidates = [name for name in names if name != excluded]
+        given_node = injection.parameters.get("to")
+        random_node = stream.choice(candidates) if candidates else None
+        return given_node if given_node in candidates else random_node
+
+
+class RegionFault(AdminActionFault):
+    """A fault of regions that have a leader."""
+
+    async def _carry_out(self, injection: Injection, stream: Stream) -> Sequence[Proof]:
+        if regions := await self._regions_with_leader():
+            return [await self._change(injection, regions, stream)]
+        injection.targets = ()
+        return [self._proof("cluster", None, "no region is led")]
+
+    async def _change(
+        self, injection: Injection, regions: Mapping[int, Region], stream: Stream
+    ) -> Proof:
+        raise NotImplementedError
+
+    def _choose_region(
+        self, injection: Injection, regions: Mapping[int, Region], stream: Stream
+    ) -> Region:
+        """``parameters["region"]`` if it has a leader, else a random region.
+
+        If the fault has waited for a moment, the node that reached it leads that region.
+        """
+        given_region = regions.get(int(injection.parameters.get("region", 0)))
+        node = injection.parameters.get("node")
+        regions_of_node = [region for region in regions.values() if region.leader == node]
+        return given_region or stream.choice(regions_of_node or [*regions.values()])
