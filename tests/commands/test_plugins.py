@@ -22,7 +22,6 @@ import splitbrain
 from splitbrain.contracts.fault import Proof
 from splitbrain.contracts.generator import PENDING, Emit
 from splitbrain.history.op import Op
-from splitbrain.nemesis.base import Draft
 from splitbrain.workloads.clients import KvClient
 from splitbrain.workloads.register import register
 
@@ -66,22 +65,15 @@ WORKLOADS = {"mine": mine(generator=Rotten(0))}
 """
 
 
-FAMILY = """
-class Sound:
-    faults = frozenset({"rot"})
-    def __init__(self, world): pass
-    def kinds(self, name): return frozenset()
-    def draft(self, name, stream): return Draft(fault="rot", targets=("one",))
-    async def start(self, act): return ("n1",), {}, [Proof(target="n1", effective=True)]
-    async def stop(self, act): return ("n1",), {}, ()
-    async def heal(self): return (), {}, ()
-
-class Rotten(Sound):
-    METHOD
+INJECTOR = """
+class Rotten(splitbrain.FaultInjector):
+    name = "rot"
+    async def start(self, injection):
+        injection.targets, injection.parameters = "n1", []
+        return [Proof(target="n1", effective="yes"), 7]
 
 NEMESES = {"rotten": Rotten}
 """
-START = 'async def start(self, act): return "n1", [], [Proof(target="n1", effective="yes"), 7]'
 
 
 OWN = """
@@ -116,12 +108,12 @@ NEMESES = {"rotten": splitbrain.fault("rot", nothing, nothing, Rotten)}
             id="generator",
         ),
         pytest.param(
-            FAMILY.replace("METHOD", START),
-            ("family Rotten (", "in start: targets should be a list of names, was 'n1'",
+            INJECTOR,
+            ("fault Rotten (", "in start: targets should be a list of names, was 'n1'",
              "parameters should be a mapping, was []", "Expected `bool | null`, got `str`",
-             "proof 7: ", "asked start-rot {'id': 'rot-1', ", "answered ('n1', [], ["),
+             "proof 7: ", "the operation has the id rot-1"),
             30,
-            id="family-start",
+            id="injector-start",
         ),
         pytest.param(
             OWN,

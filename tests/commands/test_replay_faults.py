@@ -14,10 +14,10 @@ from splitbrain.campaigns.drill.form import MalformedDrill
 from splitbrain.campaigns.drill.matrix import Catalogs, read_drill
 from splitbrain.errors import Unsupported
 from splitbrain.history.op import Op
-from splitbrain.nemesis.base import ROLES
 from splitbrain.nemesis.targets import exchange_names
 from splitbrain.results.runs import read_run
 from splitbrain.runner.request import run_trial
+from tests.nemesis.conftest import ALL_ROLES
 
 Invoke = Callable[..., Result]
 OneLine = Callable[[Result], str]
@@ -77,7 +77,7 @@ def test_on_sim_the_same_faults_come_at_the_same_times(recorded: Path, invoke: I
     recorded_faults, repeated_faults = faults_of(recorded), faults_of(latest(Path("store")))
     assert len({line["f"] for line in recorded_faults}) > 6
     assert not {name for line in recorded_faults for name in line.get("targets", ())} & set(
-        ROLES
+        ALL_ROLES
     )
     end_ns = requests_and_completions(recorded)[0][0].time_ns + 23_000_000_000
     assert len(repeated_faults) == len(recorded_faults)

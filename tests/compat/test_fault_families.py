@@ -1,4 +1,4 @@
-"""The return values of fault families are checked: errors list all of their problems."""
+"""Plugins written as families of faults keep working, and so do the released built-in families."""
 
 from __future__ import annotations
 
@@ -10,22 +10,27 @@ from typing import Any
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from splitbrain.nemesis.clock import ClockFamily
+from splitbrain.nemesis.own import OwnFault
+from splitbrain.nemesis.process import ProcessFamily
+from splitbrain.nemesis.sound import Sound as CheckedFamily
+from splitbrain.nemesis.sound import draft_problems, outcome_problems
+from splitbrain.nemesis.sound import sound as check_family
 
-from splitbrain._compat.faults import (
-    CheckedFamily,
-    check_family,
-    draft_problems,
-    outcome_problems,
-)
+from splitbrain import History, catalog
+from splitbrain.checkers.bands import fault_bands
 from splitbrain.contracts.fault import Proof
+from splitbrain.contracts.spec import TestSpec
 from splitbrain.env.random import Random
 from splitbrain.errors import HarnessError
 from splitbrain.nemesis import described, schedulable
 from splitbrain.nemesis.base import Act
 from splitbrain.nemesis.packages import make_packages
+from splitbrain.nemesis.rotation import rotation
 from splitbrain.runner.plugins import load_module
-
-from .conftest import NODES, Stand
+from splitbrain.substrates.sim import SimSubstrate
+from tests.nemesis.conftest import NODES, Stand, effects, on_stand, operations
+from tests.runs import record_run
 
 STREAM = Random(1).stream("test")
 
@@ -165,14 +170,113 @@ def test_one_wrong_part_of_an_outcome_is_one_problem(
 # --- who is checked ---------------------------------------------------------------------------------
 
 
-async def test_what_bundled_families_draw_is_sound(stand: Stand) -> None:
-    nemesis: Any = make_packages(stand.world)[0].nemesis
-    one_shot = frozenset(name for name, fault in schedulable().items() if fault.once)
-    for name in described():
-        family = nemesis.family(name)
+OWN = '''
+"""Leaders that change without need."""
+
+import asyncio
+
+from splitbrain.contracts.fault import Proof
+from splitbrain.nemesis.base import Draft, resolve_targets
+
+
+class Unrest:
+    faults = frozenset({"unrest"})
+
+    def __init__(self, world):
+        self.world = world
+
+    def kinds(self, name):
+        return frozenset()
+
+    def draft(self, name, stream):
+        return Draft(fault="unrest", targets=("one",))
+
+    async def start(self, act):
+        before = await self.world.running.primaries()
+        (to,) = resolve_targets(self.world, act, before, exclude=before)
+        await self.world.running.admin(ACTION, {"node": before[0], "to": to})
+        await asyncio.sleep(1)
+        after = await self.world.running.primaries()
+        return (to,), {}, [Proof(target=to, effective=after[:1] == [to], observed=str(after))]
+
+    async def stop(self, act):
+        return act.targets, {}, ()
+
+    async def heal(self):
+        return (), {}, ()
+
+
+NEMESES = {"turmoil": Unrest}
+'''
+
+
+@pytest.mark.parametrize("one_shot", [False, True])
+def test_a_family_of_a_plugin_runs(tmp_path: Path, one_shot: bool) -> None:
+    text = OWN.replace("ACTION", "'transfer-leader'")
+    if one_shot:
+        text = text.replace("    faults = ", "    faults = one_shot = ")
+        text = text.replace('targets=("one",)', 'targets=("one",), lasting=False')
+    path = tmp_path / "unrest.py"
+    path.write_text(text)
+    spec = TestSpec(
+        workload="register", substrate="sim", nemesis=("turmoil",), time_limit_s=15, rate_hz=5
+    )
+    test = catalog.resolve(spec, catalog.load([str(path)], catalog.builtin()))
+    bands = fault_bands(History(record_run(test, None).ops))
+    assert {(band.fault, band.once, *effects(band.value)) for band in bands} == {
+        ("unrest", one_shot, True)
+    }
+
+
+def test_the_built_in_families() -> None:
+    async def body(stand: Stand) -> None:
+        family = ProcessFamily(stand.world)
+        assert family.faults == {"kill", "power", "pause", "oom"}
+        start = Act(id="k", fault="kill", start=True, targets=("one",), parameters={})
+        targets, parameters, (proof,) = await family.start(start)
+        assert (proof.effective, (proof.target,)) == (True, targets)
+        stop = Act(id="k", fault="kill", start=False, targets=targets, parameters=parameters)
+        assert (await family.stop(stop))[2][0].observed == "process running"
+
+        clocks = ClockFamily(stand.world)
+        one_shot = frozenset(name for name, fault in schedulable().items() if fault.once)
         for number in range(30):
-            draft = family.draft(name, Random(number).stream(name))
-            assert draft_problems(draft, schedulable(), NODES, one_shot) == ()
+            draft = clocks.draft("clock", Random(number).stream("clock"))
+            assert draft_problems(draft, described()["clock"].members, NODES, one_shot) == ()
+        ops = operations(rotation({"kill": family, "clock": clocks}, 10**9, 0, Random(1)), 60)
+        assert {"stop-kill", "start-clock-jump"} <= {op.f for op in ops} - {"stop-clock-jump"}
+
+        class Twin(ProcessFamily):
+            faults = family.faults
+
+        with pytest.raises(HarnessError, match="two families have the fault 'kill'"):
+            make_packages(stand.world, {"twin": Twin})
+
+    on_stand(SimSubstrate(), body)
+
+
+def test_a_fault_of_three_functions_as_a_family() -> None:
+    marked: set[str] = set()
+
+    async def hurt(world: Any, node: str) -> None:
+        marked.add(node)
+
+    async def mend(world: Any, node: str) -> None:
+        marked.discard(node)
+
+    async def seen(world: Any, node: str) -> bool:
+        return node in marked
+
+    async def body(stand: Stand) -> None:
+        family = OwnFault("marks", hurt, mend, seen)(stand.world)
+        await family.start(
+            Act(id="m", fault="marks", start=True, targets=("n2",), parameters={})
+        )
+        assert marked == {"n2"}
+        await family.heal()
+        assert not marked
+
+    on_stand(SimSubstrate(), body)
 
 
 @pytest.mark.parametrize(
@@ -183,7 +287,7 @@ async def test_what_bundled_families_draw_is_sound(stand: Stand) -> None:
         (frozenset({"rust"}), "faults should be those of its factory, rot, was rust"),
     ],
 )
-def test_what_is_no_family_is_refused_when_it_is_made(sim, faults: Any, problem: str) -> None:
+def test_what_is_no_family_is_refused_when_it_is_made(faults: Any, problem: str) -> None:
     class Half:
         def __init__(self, world: Any) -> None:
             self.faults = faults
@@ -197,4 +301,4 @@ def test_what_is_no_family_is_refused_when_it_is_made(sim, faults: Any, problem:
         with pytest.raises(HarnessError, match=message):
             make_packages(stand.world, {"half": Half})  # type: ignore[dict-item]
 
-    sim(body)
+    on_stand(SimSubstrate(), body)

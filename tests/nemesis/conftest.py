@@ -8,13 +8,14 @@ import os
 import random as global_random
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import msgspec
 import pytest
 
 from splitbrain.checkers.verdict import Result
-from splitbrain.contracts.fault import Fault
+from splitbrain.contracts.fault import Fault, Injection
 from splitbrain.contracts.nemesis import Nemesis
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import RunningSystem
@@ -25,10 +26,11 @@ from splitbrain.harness.context import NEMESIS_ONLY, Context
 from splitbrain.harness.setup import LoopPacer
 from splitbrain.history.history import History
 from splitbrain.history.op import NEMESIS, Op
-from splitbrain.nemesis.base import Draft
-from splitbrain.nemesis.packages import make_packages
+from splitbrain.nemesis.base import FaultContext, FaultInjector
+from splitbrain.nemesis.packages import fault_packages
 from splitbrain.results.runs import read_run
 from splitbrain.runner import catalog
+from splitbrain.runner.faults import bundled_faults, faults_of, roles_and_shapes
 from splitbrain.runner.judge import judge_run
 from splitbrain.substrates.local import LocalSubstrate
 from splitbrain.substrates.sim import SimSubstrate
@@ -37,6 +39,13 @@ from tests.runs import record_run, run_info
 
 CATALOG = catalog.builtin()
 NODES = ("n1", "n2", "n3", "n4", "n5")
+MINITIKV = bundled_faults("minitikv")
+ALL_ROLES, ALL_SHAPES = roles_and_shapes(MINITIKV.system, ())
+
+
+def nemesis_of(world: World, plugins: Mapping[str, Any] = {}) -> Nemesis:
+    """A nemesis with the generic faults, those of minitikv, and these plugins."""
+    return fault_packages(world, faults_of(world.spec, Minitikv(), plugins))[0].nemesis
 
 
 class Deaf:
@@ -96,7 +105,7 @@ class Stand:
 
     def __init__(self, testbed: Testbed, running: RunningSystem, world: World) -> None:
         self.testbed, self.running, self.world = testbed, running, world
-        self.nemesis: Nemesis = make_packages(world)[0].nemesis
+        self.nemesis = nemesis_of(world)
         self.values: dict[str, Any] = {}
         self._load: list[asyncio.Task[None]] = []
 
@@ -328,18 +337,26 @@ def run_small_cluster(
 MOVES = ("transfer", "split", "merge", "move-peer")
 
 
-class ToyFamily:
-    """Draws faults as real families do: moves have no stop, and some faults of clocks have none."""
+def drawing(nemeses: Mapping[str, type[FaultInjector]]) -> dict[str, FaultInjector]:
+    """Injectors without a testbed, which can only draw."""
+    spec = TestSpec(workload="register", nodes=NODES)
+    world: Any = SimpleNamespace(spec=spec, faults=frozenset(Fault), limits={}, election_s=1.0)
+    context = FaultContext(world, MINITIKV.system)
+    return {name: context.instance(nemesis) for name, nemesis in nemeses.items()}
 
-    def draft(self, name: str, stream: Stream) -> Draft:
-        jump = name == "clock" and stream.random() < 0.5
-        return Draft(
-            fault="clock-jump" if jump else name,
-            targets=("one",),
-            parameters={"x": stream.random()},
-            lasting=not jump and name not in MOVES,
-            aimed=name in MOVES,
-        )
+
+def toy_faults(names: Sequence[str]) -> dict[str, FaultInjector]:
+    """The bundled faults with simple draws under their own names; half of ``clock`` has no stop."""
+
+    def draw(self: FaultInjector, stream: Stream) -> Injection:
+        name = stream.choice(self.members).name if self.members else self.name
+        return Injection(name, ("one",), {"x": stream.random()}, aimed=name in MOVES)
+
+    def toy(name: str, *members: type[FaultInjector]) -> type[FaultInjector]:
+        return type(name, (MINITIKV.nemeses[name],), {"draw": draw, "members": members})
+
+    clock = toy("clock", MINITIKV.injectors["clock-jump"], toy("clock"))
+    return drawing({name: clock if name == "clock" else toy(name) for name in names})
 
 
 def operations(generator: Any, horizon_s: float = 300, *, late_ns: int = 0) -> list[Op]:

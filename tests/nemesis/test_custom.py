@@ -15,50 +15,35 @@ from splitbrain.checkers.bands import fault_bands
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.test import World
 from splitbrain.errors import HarnessError, PluginError, UnknownName
-from splitbrain.nemesis.faults.nodes import NodeFamily
-from splitbrain.nemesis.packages import make_packages
 from splitbrain.results.runs import read_run
 from splitbrain.runner import catalog
 from splitbrain.runner.schedule import find_schedule
 from splitbrain.systems.minitikv.system import Minitikv
 from tests.runs import run_stored
 
-from .conftest import Stand, effects
+from .conftest import Stand, effects, nemesis_of
 
 OWN = '''
 """Leaders that change without need."""
 
 import asyncio
 
-from splitbrain.contracts.fault import Proof
-from splitbrain.nemesis.base import Draft, resolve_targets
+from splitbrain import FaultInjector, Injection, Proof
 
 
-class Unrest:
-    faults = frozenset({"unrest"})
+class Unrest(FaultInjector):
+    name = "unrest"
 
-    def __init__(self, world):
-        self.world = world
+    def draw(self, stream):
+        return Injection(self.name, ("follower",))
 
-    def kinds(self, name):
-        return frozenset()
-
-    def draft(self, name, stream):
-        return Draft(fault="unrest", targets=("one",))
-
-    async def start(self, act):
-        before = await self.world.running.primaries()
-        (to,) = resolve_targets(self.world, act, before, exclude=before)
-        await self.world.running.admin(ACTION, {"node": before[0], "to": to})
+    async def start(self, injection):
+        leader, *_ = await self.world.running.primaries()
+        (to,) = await self.resolve_targets(injection)
+        await self.world.running.admin(ACTION, {"node": leader, "to": to})
         await asyncio.sleep(1)
         after = await self.world.running.primaries()
-        return (to,), {}, [Proof(target=to, effective=after[:1] == [to], observed=str(after))]
-
-    async def stop(self, act):
-        return act.targets, {}, ()
-
-    async def heal(self):
-        return (), {}, ()
+        return [Proof(target=to, effective=after[:1] == [to], observed=str(after))]
 
 
 NEMESES = {"turmoil": Unrest}
@@ -105,8 +90,7 @@ def test_a_fault_of_ones_own_takes_its_turns_and_must_be_proven(
 
 def test_a_fault_of_ones_own_may_be_over_at_once(load, tmp_path: Path) -> None:
     text = OWN.replace("ACTION", "'transfer-leader'")
-    text = text.replace("    faults = ", "    faults = one_shot = ")
-    text = text.replace('targets=("one",)', 'targets=("one",), lasting=False')
+    text = text.replace("    name = ", "    one_shot = True\n    name = ")
     finished = run_stored(SPEC, load(text), tmp_path / "store")
     assert finished.verdict == "valid", finished.sentence
     run = read_run(finished.directory)
@@ -150,16 +134,20 @@ def test_a_mistake_is_named_by_file_and_line(load, text: str, problem: str) -> N
         load(text)
 
 
-def test_two_families_of_one_fault_are_refused(sim) -> None:
-    class Twin(NodeFamily):
-        """Has the faults of the bundled family."""
-
-    async def body(stand) -> None:
-        Twin.faults = frozenset({"kill", "power", "pause", "oom"})
-        with pytest.raises(HarnessError, match="two families have the fault 'kill'"):
-            make_packages(stand.world, {"twin": Twin})
-
-    sim(body)
+@pytest.mark.parametrize(
+    ("name", "problem"),
+    [
+        ("kill", "two families have the fault 'kill'"),
+        ("gc", "the fault 'gc'"),
+        ("", "has no name"),
+    ],
+)
+def test_a_fault_needs_a_name_of_its_own(load, name: str, problem: str) -> None:
+    names = load(OWN.replace('"unrest"', repr(name)))
+    spec = msgspec.structs.replace(SPEC, system="etcd", substrate="local")
+    with pytest.raises(HarnessError, match=problem) as error:
+        catalog.resolve(spec, names)
+    assert "own.py:9" in str(error.value)
 
 
 # --- splitbrain.fault -----------------------------------------------------------------------------
@@ -199,7 +187,7 @@ def with_marks(stand: Any, **replacements: Any) -> Marks:
     marks = Marks()
     functions = {"hurt": marks.hurt, "mend": marks.mend, "seen": marks.seen, **replacements}
     families = {"marks": splitbrain.fault("marks", **functions)}
-    stand.nemesis = make_packages(stand.world, families)[0].nemesis
+    stand.nemesis = nemesis_of(stand.world, families)
     return marks
 
 

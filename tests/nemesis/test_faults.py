@@ -6,14 +6,12 @@ import asyncio
 
 import pytest
 
-from splitbrain.nemesis.faults.partition import SHAPES
-
-from .conftest import NODES, Stand, effects, on
+from .conftest import ALL_SHAPES, NODES, Stand, effects, on
 
 LINKS = tuple((i, j) for i in NODES for j in NODES if i != j)
 
 
-@pytest.mark.parametrize("shape", SHAPES)
+@pytest.mark.parametrize("shape", ALL_SHAPES)
 async def test_partition(stand: Stand, shape: str) -> None:
     leader = await stand.leader()
     value = await stand.start("partition", shape=shape)

@@ -1,73 +1,151 @@
-"""A bundled fault is one file: lists, random schedules, proofs and reports find it by themselves."""
+"""Built-in faults and plugins are written, registered and run in the same way."""
 
 from __future__ import annotations
 
+import re
+import subprocess
 import sys
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
+from splitbrain import FaultInjector, HarnessError, Injection, Stream, Unsupported
 from splitbrain.checkers.bands import ONE_SHOT, fault_bands
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.nemesis import bundled, described, faults, options, schedulable
+from splitbrain.env.random import Random
+from splitbrain.nemesis.base import FaultContext
+from splitbrain.nemesis.checked import checked_draw
+from splitbrain.nemesis.faults import restart
 from splitbrain.results.runs import read_run
 from splitbrain.runner import catalog
 from tests.runs import run_stored
 
+from .conftest import ALL_ROLES, MINITIKV, Stand, drawing
+
 HICCUP = """
-from splitbrain.contracts.option import Option
-from splitbrain.nemesis.base import Draft
-from splitbrain.nemesis.bundled import BundledFamily, Description
-
-OPTIONS = {"hiccup-roles": Option(words="whom hiccups hit")}
+from splitbrain import Fault, FaultInjector, Options, option
 
 
-class HiccupFamily(BundledFamily):
-    described = (Description("hiccup", "a node stands still", "node had a hiccup", once=True),)
+class HiccupOptions(Options, owner="hiccup"):
+    hiccups: int = option(1, "Number of times that the node stands still.")
 
-    def draft(self, name, stream):
-        return Draft(fault=name, targets=("leader",), lasting=False)
 
-    async def start(self, act):
-        names, parameters = await self._targets(act)
-        node = self._world.testbed.node(names[0])
-        await node.pause()
-        seen = (await node.observe()).process
-        await node.resume()
-        return names, parameters, [self._masked(names[0], seen == "stopped", seen)]
+class Hiccup(FaultInjector):
+    name = "hiccup"
+    description = "a node stands still"
+    legend = "node had a hiccup"
+    one_shot = True
+    kind = Fault.PAUSE
+    options_type = HiccupOptions
+
+    async def start(self, injection):
+        name, *_ = await self.resolve_targets(injection)
+        node, states = self.world.testbed.node(name), []
+        for _ in range(self.options.hiccups):
+            await node.pause()
+            states.append((await node.observe()).process)
+            await node.resume()
+        return [self.proof(name, "stopped" in states, ",".join(states))]
+
+
+NEMESES = {"hiccup": Hiccup}
+OPTIONS = HiccupOptions.declarations()
 """
 
 
-@pytest.fixture
-def hiccup(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
-    (tmp_path / "hiccup.py").write_text(HICCUP)
-    caches = (bundled._modules, bundled.families, bundled.descriptions, bundled.bundled_options)
-    monkeypatch.setattr(faults, "__path__", [*faults.__path__, str(tmp_path)])
-    for cache in caches:
-        cache.cache_clear()
-    yield
-    for cache in caches:
-        cache.cache_clear()
-    sys.modules.pop("splitbrain.nemesis.faults.hiccup", None)
+def load(path: Path, text: str) -> catalog.Catalog:
+    path.write_text(text)
+    return catalog.load([str(path)], catalog.builtin())
 
 
-@pytest.mark.usefixtures("hiccup")
-def test_a_new_file_is_a_new_fault(tmp_path: Path) -> None:
-    names = catalog.builtin()
-    assert described()["hiccup"].words == "a node stands still"
-    assert "hiccup-roles" in options()
-    spec = TestSpec(workload="register", substrate="sim", nemesis=("hiccup",), time_limit_s=12)
-    finished = run_stored(spec, names, tmp_path / "store")
+def spec_of(fault: str, **options: int) -> TestSpec:
+    return TestSpec(
+        workload="register",
+        substrate="sim",
+        nemesis=(fault,),
+        time_limit_s=15,
+        rate_hz=20,
+        options=options,
+    )
+
+
+def test_a_copy_of_a_built_in_fault_is_a_plugin(tmp_path: Path) -> None:
+    text = Path(restart.__file__).read_text().replace('"restart"', '"reboot"')
+    names = load(
+        tmp_path / "reboot.py",
+        re.sub(r"from splitbrain\S+ import", "from splitbrain import", text),
+    )
+    histories = []
+    for fault in ("restart", "reboot"):
+        finished = run_stored(spec_of(fault), names, tmp_path / "store")
+        assert finished.verdict == "valid", finished.sentence
+        bands = fault_bands(read_run(finished.directory).history)
+        assert {band.fault for band in bands} == {fault}
+        histories.append([(band.begin_ns, band.end_ns, band.value["proof"]) for band in bands])
+    assert histories[0] == histories[1]
+
+
+def test_a_plugin_declares_its_legend_and_options(tmp_path: Path) -> None:
+    names = load(tmp_path / "hiccup.py", HICCUP)
+    finished = run_stored(spec_of("hiccup", hiccups=2), names, tmp_path / "store")
     assert finished.verdict == "valid", finished.sentence
     bands = fault_bands(read_run(finished.directory).history)
-    assert bands
-    assert all(band.once and band.end_ns for band in bands)
+    assert {(band.once, band.value["proof"][0]["observed"]) for band in bands} == {
+        (True, "stopped,stopped")
+    }
     assert "node had a hiccup" in (finished.directory / "report.html").read_text()
 
 
-def test_the_faults_of_stored_histories_are_over_when_they_were() -> None:
-    one_shot = {name for name, description in schedulable().items() if description.once}
-    assert one_shot >= ONE_SHOT, "a new one says so by itself"
-    in_all = [fault.in_all for fault in described().values() if fault.in_all]
-    assert in_all == list(range(1, len(in_all) + 1)), "the draws of a seed depend on this order"
+@pytest.mark.parametrize(
+    ("requirement", "problem"),
+    [
+        ("kind = Fault.OOM", "fault 'hiccup' is not possible on sim"),
+        ("admin_action = 'burp'", "fault 'hiccup' needs the admin action 'burp'"),
+    ],
+)
+def test_the_requirements_of_a_plugin_are_checked_before_the_run(
+    tmp_path: Path, requirement: str, problem: str
+) -> None:
+    names = load(tmp_path / "hiccup.py", HICCUP.replace("kind = Fault.PAUSE", requirement))
+    with pytest.raises(Unsupported, match=problem):
+        catalog.resolve(spec_of("hiccup"), names)
+
+
+async def test_every_bundled_fault_draws_valid_injections(stand: Stand) -> None:
+    context = FaultContext(stand.world, MINITIKV.system)
+    for name, nemesis in MINITIKV.nemeses.items():
+        for number in range(30):
+            injection = checked_draw(context.instance(nemesis), Random(number).stream(name))
+            assert set(injection.targets) <= set(ALL_ROLES)
+
+
+def test_a_wrong_draw_is_reported_with_its_class() -> None:
+    class Rot(FaultInjector):
+        name = "rot"
+
+        def draw(self, stream: Stream) -> Injection:
+            return Injection("rust", "n1")  # type: ignore[arg-type]
+
+    problems = (
+        "targets should be a list of names, was 'n1'; fault should be one of rot, was 'rust'"
+    )
+    with pytest.raises(HarnessError, match=rf"Rot.* broke its contract in draw: {problems}"):
+        checked_draw(drawing({"rot": Rot})["rot"], Random(1).stream("rot"))
+
+
+def test_faults_that_stored_histories_treat_as_one_shot_still_are() -> None:
+    assert {name for name, fault in MINITIKV.injectors.items() if fault.one_shot} >= ONE_SHOT
+
+
+def test_a_test_of_postgres_does_not_import_the_faults_of_minitikv(tmp_path: Path) -> None:
+    (tmp_path / "hiccup.py").write_text(HICCUP)
+    program = """
+import contextlib, sys
+from splitbrain.cli import main
+with contextlib.suppress(SystemExit):
+    faults = "--nemesis all,hiccup --option targets=leader --load hiccup.py"
+    main(f"run append --system postgres {faults} --dry-run".split())
+assert "splitbrain.nemesis.packages" in sys.modules
+assert not [name for name in sys.modules if name.startswith("splitbrain.systems.minitikv.faults.")]
+"""
+    subprocess.run([sys.executable, "-c", program], check=True, cwd=tmp_path)

@@ -9,14 +9,12 @@ from typing import Any
 import pytest
 
 from splitbrain.checkers.verdict import Result
-from splitbrain.nemesis import described
-from splitbrain.nemesis.faults.partition import SHAPES
 from splitbrain.substrates.sim import SimSubstrate
 
-from .conftest import NODES, Stand, effects, on, run_small_cluster
+from .conftest import ALL_SHAPES, MINITIKV, NODES, Stand, effects, on, run_small_cluster
 
 FAULTS: list[tuple[str, tuple[str, ...], dict[str, Any]]] = [
-    *(("partition", (), {"shape": shape}) for shape in SHAPES),
+    *(("partition", (), {"shape": shape}) for shape in ALL_SHAPES),
     ("kill", ("leader", "n1"), {}),
     ("power", ("all",), {}),
     ("pause", ("minority",), {}),
@@ -118,7 +116,7 @@ def verdict(nemesis: str, **settings: Any) -> Result:
     "nemesis",
     [
         pytest.param(name, marks=[] if name in ("partition", "pause") else [pytest.mark.deep])
-        for name, fault in described().items()
+        for name, fault in MINITIKV.nemeses.items()
         if fault.kinds & SimSubstrate.supports
     ],
 )

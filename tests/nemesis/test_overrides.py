@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
 
 import msgspec
@@ -12,22 +11,18 @@ from click.testing import CliRunner
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from splitbrain import FaultInjector, Injection
 from splitbrain.cli import main
 from splitbrain.contracts.fault import Fault
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.env.random import Random, Stream
 from splitbrain.errors import Unsupported
-from splitbrain.nemesis.base import ROLES, Draft
-from splitbrain.nemesis.faults.clock import ClockFamily
-from splitbrain.nemesis.faults.links import LinkFamily
-from splitbrain.nemesis.faults.nodes import NodeFamily
-from splitbrain.nemesis.faults.partition import SHAPES, PartitionFamily
-from splitbrain.nemesis.rotation import Overrides, Plan, PlannedFault
+from splitbrain.nemesis.rotation import Overrides, PlannedFault, TurnPlan
 from splitbrain.runner import catalog as catalogs
 from splitbrain.substrates.sim import SimSubstrate
 from tests.runs import run_stored
 
-from .conftest import nemesis_operations
+from .conftest import ALL_ROLES, ALL_SHAPES, MINITIKV, drawing, nemesis_operations
 
 CATALOG = catalogs.builtin()
 SPEC = TestSpec(workload="register", substrate="sim", nemesis=("partition", "kill"), seed=1)
@@ -35,33 +30,29 @@ SPEC = TestSpec(workload="register", substrate="sim", nemesis=("partition", "kil
 # --- the schedule -------------------------------------------------------------------------------
 
 
-class OwnFamily:
+class Own(FaultInjector):
     """Draws faults whose targets are no roles, or cannot be overridden."""
 
-    def draft(self, name: str, stream: Stream) -> Draft:
+    name = "own"
+
+    def draw(self, stream: Stream) -> Injection:
         aimed = stream.random() < 0.5
-        return Draft(fault=name, targets=("leader",) if aimed else ("rack-1",), aimed=aimed)
+        return Injection(self.name, targets=("leader",) if aimed else ("rack-1",), aimed=aimed)
 
 
 def first_faults(seed: int, overrides: Overrides, count: int = 40) -> list[PlannedFault]:
     """The first faults of a rotation of all families."""
-    spec = TestSpec(workload="register", nodes=("n1", "n2", "n3", "n4", "n5"))
-    world: Any = SimpleNamespace(spec=spec, faults=frozenset(Fault), limits={}, election_s=1.0)
-    drafts: dict[str, Any] = {
-        "partition": PartitionFamily(world),
-        "kill": NodeFamily(world),
-        "clock": ClockFamily(world),
-        "network": LinkFamily(world),
-        "own": OwnFamily(),
+    bundled = {
+        name: MINITIKV.nemeses[name] for name in ("partition", "kill", "clock", "network")
     }
-    plan = Plan(drafts, 5_000_000_000, Random(seed), overrides)
+    plan = TurnPlan(drawing({**bundled, "own": Own}), 5_000_000_000, Random(seed), overrides)
     return [plan.fault(number) for number in range(count)]
 
 
 OVERRIDES = st.builds(
     Overrides,
-    targets=st.lists(st.sampled_from(ROLES), max_size=3).map(tuple),
-    shapes=st.lists(st.sampled_from(sorted(SHAPES)), max_size=3).map(tuple),
+    targets=st.lists(st.sampled_from(ALL_ROLES), max_size=3).map(tuple),
+    shapes=st.lists(st.sampled_from(sorted(ALL_SHAPES)), max_size=3).map(tuple),
     quiet_ns=st.none() | st.integers(1, 10**10),
 )
 
@@ -107,7 +98,12 @@ def test_every_word_has_its_turn_before_any_has_the_next(seed: int) -> None:
 def test_shapes_for_a_purpose_come_only_when_asked_for() -> None:
     drawn = [fault for seed in range(60) for fault in first_faults(seed, Overrides())]
     shapes = {fault.draft.parameters.get("shape") for fault in drawn} - {None}
-    assert shapes == set(SHAPES) - {"halves", "isolate-pd-leader", "isolate-pds", "next-leader"}
+    assert shapes == set(ALL_SHAPES) - {
+        "halves",
+        "isolate-pd-leader",
+        "isolate-pds",
+        "next-leader",
+    }
 
 
 # --- real runs ----------------------------------------------------------------------------------

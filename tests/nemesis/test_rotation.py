@@ -2,21 +2,18 @@
 
 from __future__ import annotations
 
-from types import SimpleNamespace
 from typing import Any
 
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from splitbrain.contracts.fault import Fault
 from splitbrain.contracts.generator import PENDING
 from splitbrain.env.random import Random
 from splitbrain.harness.context import NEMESIS_ONLY, Context
 from splitbrain.history.op import NEMESIS, Op
-from splitbrain.nemesis.faults.links import LinkFamily
-from splitbrain.nemesis.rotation import rotation
+from splitbrain.nemesis.rotation import random_schedule
 
-from .conftest import ToyFamily, operations
+from .conftest import MINITIKV, drawing, operations, toy_faults
 
 SECOND = 1_000_000_000
 INTERVAL = 5 * SECOND
@@ -24,7 +21,7 @@ NAMES = ("partition", "kill", "power", "pause", "clock", "network")
 
 
 def schedule(seed: int, names: tuple[str, ...]) -> list[Op]:
-    return operations(rotation(dict.fromkeys(names, ToyFamily()), INTERVAL, 0, Random(seed)))  # type: ignore[arg-type]
+    return operations(random_schedule(toy_faults(names), INTERVAL, 0, Random(seed)))
 
 
 NAME_SETS = st.lists(st.sampled_from(NAMES), min_size=1, unique=True).map(tuple)
@@ -103,7 +100,7 @@ def test_the_schedule_is_a_function_of_the_seed(seed: int) -> None:
 def test_the_schedule_takes_nothing_from_the_clients_stream() -> None:
     ctx = Context.start(10, Random(1).stream("generator")).restrict(NEMESIS_ONLY)
     before = ctx.random.getstate()
-    generator: Any = rotation(dict.fromkeys(NAMES, ToyFamily()), INTERVAL, 0, Random(3))  # type: ignore[arg-type]
+    generator: Any = random_schedule(toy_faults(NAMES), INTERVAL, 0, Random(3))
     for _ in range(50):
         answer = generator.op({}, ctx)
         generator = answer.next
@@ -111,7 +108,7 @@ def test_the_schedule_takes_nothing_from_the_clients_stream() -> None:
 
 
 def test_a_busy_nemesis_is_waited_for_and_late_operations_keep_their_order() -> None:
-    generator: Any = rotation(dict.fromkeys(NAMES, ToyFamily()), INTERVAL, 0, Random(3))  # type: ignore[arg-type]
+    generator: Any = random_schedule(toy_faults(NAMES), INTERVAL, 0, Random(3))
     ctx = Context.start(10, Random(1).stream("g")).restrict(NEMESIS_ONLY)
     assert generator.op({}, ctx.with_busy(NEMESIS)) is PENDING
     late_ctx = ctx.at(100 * SECOND)
@@ -122,16 +119,15 @@ def test_a_busy_nemesis_is_waited_for_and_late_operations_keep_their_order() -> 
 
 
 def test_no_packages_no_schedule() -> None:
-    generator: Any = rotation({}, INTERVAL, 0, Random(3))
+    generator: Any = random_schedule({}, INTERVAL, 0, Random(3))
     ctx = Context.start(10, Random(1).stream("g"))
     assert generator.op({}, ctx) is None
 
 
 def test_what_a_seed_draws_stays() -> None:
     """A stored spec has only packages and a seed: new kinds of faults must not change its faults."""
-    world: Any = SimpleNamespace(faults=frozenset(Fault), election_s=1.0)
-    family = LinkFamily(world)
-    drafts = [family.draft("network", Random(7).stream(number)) for number in range(5)]
+    network = drawing(MINITIKV.nemeses)["network"]
+    drafts = [network.draw(Random(7).stream(number)) for number in range(5)]
     assert [(draft.fault, *draft.targets, *draft.parameters.items()) for draft in drafts] == [
         ("duplication", "one", ("duplicate", 0.408)),
         ("duplication", "leader", ("duplicate", 0.304)),

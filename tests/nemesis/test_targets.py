@@ -9,12 +9,14 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from splitbrain import Injection
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.testbed import NodeState
 from splitbrain.env.random import Random
 from splitbrain.errors import HarnessError
 from splitbrain.history.op import NEMESIS, Op
-from splitbrain.nemesis.base import LEAST_NODES, Act, resolve_targets, unpack
+from splitbrain.nemesis.packages import injection_of
+from splitbrain.nemesis.targets import LEAST_NODES, resolve_roles
 
 
 def world(size: int = 5, seed: int = 1, stores: int | None = None) -> Any:
@@ -35,8 +37,9 @@ def resolve(
     seed: int = 1,
     stores: int | None = None,
 ) -> tuple[str, ...]:
-    act = Act(id=id_, fault="kill", start=True, targets=targets, parameters={})
-    return resolve_targets(world(size, seed, stores), act, primaries)
+    return resolve_roles(
+        world(size, seed, stores), Injection("kill", targets, id=id_), primaries
+    )
 
 
 def test_names_stay_names_and_none_is_named_twice() -> None:
@@ -107,4 +110,4 @@ def test_an_unknown_target_is_named_with_the_known_ones() -> None:
 
 def test_an_operation_that_is_no_fault_is_refused() -> None:
     with pytest.raises(HarnessError, match="'dance' is neither start-<fault> nor stop-<fault>"):
-        unpack(Op(process=NEMESIS, type="invoke", f="dance", value={}))
+        injection_of(Op(process=NEMESIS, type="invoke", f="dance", value={}))

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import shlex
 from pathlib import Path
-from typing import Any
 
 import pytest
 from click.testing import CliRunner
@@ -17,13 +16,13 @@ from splitbrain.contracts.spec import ScheduledFault, TestSpec
 from splitbrain.env.random import Random
 from splitbrain.history.history import History
 from splitbrain.history.op import Op
-from splitbrain.nemesis.rotation import WAVE_SIZE, Overrides, waves
+from splitbrain.nemesis.rotation import WAVE_SIZE, random_schedule
 from splitbrain.runner import catalog as catalogs
 from splitbrain.runner.draws import with_draws
 from splitbrain.runner.specify import make_spec
 from tests.runs import run_stored
 
-from .conftest import MOVES, ToyFamily, nemesis_operations, operations
+from .conftest import MOVES, nemesis_operations, operations, toy_faults
 
 CATALOG = catalogs.builtin()
 SECOND = 1_000_000_000
@@ -32,9 +31,9 @@ NAMES = ("partition", "kill", "power", "pause", "clock", "network", "transfer", 
 
 
 def schedule(seed: int, packages: tuple[str, ...], late_ns: int = 0) -> list[Op]:
-    families: Any = dict.fromkeys(packages, ToyFamily())
+    faults = toy_faults(packages)
     return operations(
-        waves(families, INTERVAL, 0, Random(seed), overrides=Overrides()), late_ns=late_ns
+        random_schedule(faults, INTERVAL, 0, Random(seed), kind="waves"), late_ns=late_ns
     )
 
 
@@ -48,11 +47,11 @@ def history_of(ops: list[Op]) -> History:
 
 
 def test_in_a_storm_no_fault_waits_until_others_are_over() -> None:
-    families: Any = dict.fromkeys(("partition", "kill", "network", "pause"), ToyFamily())
+    faults = toy_faults(("partition", "kill", "network", "pause"))
 
     def network_comes_alone(seed: int, *, storm: bool) -> bool:
-        schedule = waves(
-            families, INTERVAL, 0, Random(seed), overrides=Overrides(), storm=storm
+        schedule = random_schedule(
+            faults, INTERVAL, 0, Random(seed), kind="storm" if storm else "waves"
         )
         wave = operations(schedule)[: 2 * WAVE_SIZE]
         last_start = max(index for index, op in enumerate(wave) if op.f.startswith("start-"))

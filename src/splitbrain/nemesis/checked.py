@@ -27,7 +27,8 @@ def checked_draw(injector: FaultInjector, stream: Stream) -> Injection:
         if injection.fault not in injector.faults:
             names = ", ".join(sorted(injector.faults))
             problems.append(f"fault should be one of {names}, was {injection.fault!r}")
-    _raise_problems(injector, "draw", problems)
+    if problems:
+        raise _contract_error(injector, "draw", problems)
     checked: Injection = injection
     return checked
 
@@ -42,15 +43,19 @@ async def checked_call(
         *value_problems(injection.targets, injection.parameters),
         *proofs_problems(proofs),
     ]
-    _raise_problems(injector, method, problems)
+    if problems:
+        raise _contract_error(
+            injector, method, [*problems, f"the operation has the id {injection.id}"]
+        )
     return proofs
 
 
-def _raise_problems(injector: FaultInjector, method: str, problems: Sequence[str]) -> None:
-    if problems:
-        raise HarnessError(
-            f"fault {whose(injector)} broke its contract in {method}: {'; '.join(problems)}"
-        )
+def _contract_error(
+    injector: FaultInjector, method: str, problems: Sequence[str]
+) -> HarnessError:
+    return HarnessError(
+        f"fault {whose(injector)} broke its contract in {method}: {'; '.join(problems)}"
+    )
 
 
 def value_problems(targets: Any, parameters: Any) -> Iterator[str]:

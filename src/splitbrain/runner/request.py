@@ -23,7 +23,7 @@ from splitbrain.errors import RequestError, UnknownName
 from splitbrain.harness.driver import Progress
 from splitbrain.runner import catalog as catalogs
 from splitbrain.runner import run as runs
-from splitbrain.runner.catalog import Catalog
+from splitbrain.runner.catalog import Catalog, with_faults
 from splitbrain.runner.draws import with_draws
 from splitbrain.runner.plugins import NAME
 from splitbrain.runner.result import RunResult, WatchedResult
@@ -249,11 +249,12 @@ def _with_objects(arguments: dict[str, Any], catalog: Catalog) -> tuple[Catalog,
             fault = name
         faults.append(fault)
     arguments["nemesis"] = ",".join(faults) or "none"
-    tables["nemeses"] = dict.fromkeys(tables["families"], frozenset())
+    has_objects = any(tables.values())
+    catalog = with_faults(catalog, tables.pop("families"))
     changes: dict[str, Any] = {
         table: ChainMap(own, getattr(catalog, table)) for table, own in tables.items() if own
     }
-    return msgspec.structs.replace(catalog, **changes), any(tables.values())
+    return msgspec.structs.replace(catalog, **changes), has_objects
 
 
 def _object_name(value: Any, kind: str) -> str:

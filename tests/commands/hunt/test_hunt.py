@@ -9,7 +9,6 @@ from typing import Any
 
 import msgspec
 import pytest
-from splitbrain.systems.minitikv.faults.failpoint import FailPointFamily
 
 from splitbrain.campaigns.drill.matrix import Catalogs
 from splitbrain.campaigns.hunt import tasks
@@ -37,6 +36,7 @@ from splitbrain.errors import RequestError
 from splitbrain.results.hunts import Cause, Finding, Shrunk
 from splitbrain.runner.result import RunResult
 from splitbrain.runner.run import Abandoned, BrokenRun
+from splitbrain.systems.minitikv.faults.failpoint import FailPoint
 from splitbrain.systems.minitikv.garbage import GarbageCollector
 from splitbrain.systems.minitikv.sessions import TxnSession
 
@@ -413,7 +413,7 @@ def crash_in_each_third_call(method):
         (Background, "start", crash_in_a_forgotten_task, "test_hunt.crash", ""),
         (GarbageCollector, "round", lambda _: crash, "test_hunt.crash", ""),
         (TxnSession, "transact", crash_in_each_third_call, "the operation ", ""),
-        (FailPointFamily, "start", lambda _: crash, "the operation start-failpoint", ""),
+        (FailPoint, "start", lambda _: crash, "the operation start-failpoint", ""),
     ],
 )
 def test_an_uncaught_exception_is_a_finding_though_the_history_has_no_anomaly(

@@ -12,8 +12,8 @@ from splitbrain.campaigns.hunt.worlds import draw_world
 from splitbrain.cli import main
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import UnknownName
-from splitbrain.nemesis import described
 from splitbrain.runner import catalog as catalogs
+from splitbrain.runner.faults import bundled_faults
 from splitbrain.runner.specify import rerun_command
 from tests.runs import run_in_memory
 
@@ -57,7 +57,7 @@ def test_faults_wait_for_what_other_faults_bring_about():
         world = draw_world(seed, catalogs.builtin())
         if "at" in world.options and world.options.get("shapes") != "next-leader":
             world_count += 1
-            descriptions = [described()[fault] for fault in world.nemesis]
+            descriptions = [bundled_faults().nemeses[fault] for fault in world.nemesis]
             caused_moments = {
                 name
                 for one in descriptions

@@ -11,9 +11,8 @@ from typing import Any
 import pytest
 
 from splitbrain.contracts.fault import Fault, Shape
-from splitbrain.nemesis.faults.partition import SHAPES
 from splitbrain.substrates.docker.substrate import DockerSubstrate
-from tests.nemesis.conftest import NODES, Stand, effects, on_stand
+from tests.nemesis.conftest import ALL_SHAPES, NODES, Stand, effects, on_stand
 from tests.substrates.conftest import no_containers
 
 pytestmark = [pytest.mark.processes, pytest.mark.docker]
@@ -104,7 +103,7 @@ async def cut_and_join(stand: Stand, shape: str) -> None:
 
 
 @pytest.mark.deep
-@pytest.mark.parametrize("shape", SHAPES)
+@pytest.mark.parametrize("shape", ALL_SHAPES)
 def test_partition(shape: str, docker: Callable[..., None]) -> None:
     """``test_contract`` tests some of these shapes on all substrates."""
     require("partition", "one-way")

@@ -15,10 +15,10 @@ from splitbrain.contracts.test import World
 from splitbrain.contracts.testbed import Program, Testbed
 from splitbrain.env.random import Random
 from splitbrain.history.op import NEMESIS, Op
-from splitbrain.nemesis.packages import make_packages
 from splitbrain.substrates.local import probes
 from splitbrain.substrates.proxy.client import Proxies
 from splitbrain.substrates.real.node import RealNode
+from tests.nemesis.conftest import nemesis_of
 
 pytestmark = pytest.mark.processes
 
@@ -215,7 +215,7 @@ def make_nemesis(testbed: Testbed, spec: Any) -> Nemesis:
         interval_s=5.0,
         election_s=1.0,
     )
-    return make_packages(world)[0].nemesis
+    return nemesis_of(world)
 
 
 async def effects(nemesis: Nemesis, f: str, **fields: Any) -> set[bool | None]:

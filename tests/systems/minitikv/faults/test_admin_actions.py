@@ -15,22 +15,18 @@ from splitbrain.cluster.mvcc.codec import decode_key, encode_key
 from splitbrain.contracts.spec import ScheduledFault, TestSpec
 from splitbrain.contracts.workload import TxnOptions
 from splitbrain.errors import Definite, Unsupported
-from splitbrain.nemesis.bundled import descriptions, families
-from splitbrain.nemesis.packages import make_packages
 from splitbrain.runner import catalog
-from splitbrain.systems.minitikv.faults import cluster_view
-from splitbrain.systems.minitikv.faults.admin_actions import AdminActionFamily
+from splitbrain.systems.minitikv.faults import cluster_view, stores
+from splitbrain.systems.minitikv.faults.base import AdminActionFault
 from splitbrain.systems.minitikv.faults.regions import key_between
-from splitbrain.systems.minitikv.faults.stores import StoreFamily
-
-from .conftest import NODES, Deaf, Stand, effects, on
+from tests.nemesis.conftest import MINITIKV, NODES, Deaf, Stand, effects, nemesis_of, on
 
 ACTION_FAULTS = {
-    name: descriptions()[name]
-    for name, family in families().items()
-    if issubclass(family, AdminActionFamily) and family is not StoreFamily
+    name: fault
+    for name, fault in MINITIKV.nemeses.items()
+    if issubclass(fault, AdminActionFault) and name not in stores.NEMESES
 }
-DRIVER_FAULTS = {name for name, fault in ACTION_FAULTS.items() if fault.needs.driver}
+DRIVER_FAULTS = {name for name, fault in ACTION_FAULTS.items() if fault.needs_pd}
 
 
 async def write(stand: Stand) -> None:
@@ -243,7 +239,7 @@ async def test_a_lever_that_does_nothing_is_denied(stand: Stand, fault: str) -> 
         running=Deaf(stand.running, ("admin",), {}),  # type: ignore[arg-type]
         testbed=testbed,  # type: ignore[arg-type]
     )
-    stand.nemesis = make_packages(world)[0].nemesis
+    stand.nemesis = nemesis_of(world)
     targets = ("all",) if fault in ("compact", "gc", "restart") else ()
     proof = effects(await stand.start(fault, *targets))
     assert set(proof) - {None} == {False}

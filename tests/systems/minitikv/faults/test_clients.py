@@ -11,10 +11,15 @@ from splitbrain.cluster.client.txn_state import STEPS as ALL_STEPS
 from splitbrain.contracts.spec import ScheduledFault, TestSpec
 from splitbrain.errors import Unsupported
 from splitbrain.history.history import History
-from splitbrain.nemesis.packages import make_packages
 from splitbrain.runner import catalog
-
-from .conftest import Deaf, Stand, effects, on, run_small_cluster
+from tests.nemesis.conftest import (
+    Deaf,
+    Stand,
+    effects,
+    nemesis_of,
+    on,
+    run_small_cluster,
+)
 
 CATALOG = catalog.builtin()
 STEPS = [step for step in ALL_STEPS if "expel" not in step]
@@ -127,7 +132,7 @@ async def test_what_does_nothing_is_denied(stand: Stand) -> None:
 
     running = DeafToClients(stand.running, (), {})
     world = msgspec.structs.replace(stand.world, running=running)
-    stand.nemesis = make_packages(world)[0].nemesis
+    stand.nemesis = nemesis_of(world)
     session: Any = await stand.running.txn("n1")  # type: ignore[attr-defined]
     for fault in ("client-pause", "client-drop"):
         await stand.start(fault, steps=["after-begin"])

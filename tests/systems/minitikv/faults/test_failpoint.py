@@ -10,9 +10,14 @@ import pytest
 from splitbrain.cluster.failpoints import PD_POINTS, STORE_POINTS
 from splitbrain.contracts.spec import ScheduledFault
 from splitbrain.errors import UnknownName
-from splitbrain.nemesis.packages import make_packages
-
-from .conftest import Deaf, Stand, effects, on, run_small_cluster
+from tests.nemesis.conftest import (
+    Deaf,
+    Stand,
+    effects,
+    nemesis_of,
+    on,
+    run_small_cluster,
+)
 
 STEP_S = 3.5
 """The time for the fault at one step; a start waits for two election timeouts."""
@@ -115,7 +120,7 @@ async def test_what_does_nothing_is_denied_and_unknown_steps_are_refused(stand: 
             return await stand.running.admin(action.replace("-arm", "-list"), arguments)
 
     world = msgspec.structs.replace(stand.world, running=DeafToArms(stand.running, (), {}))
-    stand.nemesis = make_packages(world)[0].nemesis
+    stand.nemesis = nemesis_of(world)
     leader = await stand.leader()
     await stand.start("failpoint", leader, point="before-append")
     assert effects(await stand.stop("failpoint")) == [False]

@@ -7,12 +7,10 @@ import pytest
 
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import RequestError, Unsupported
-from splitbrain.nemesis.packages import make_packages
 from splitbrain.runner import catalog
 from splitbrain.systems.minitikv.faults import cluster_view
 from splitbrain.systems.minitikv.node_roles import MEMBERS
-
-from .conftest import Deaf, Stand, effects, on
+from tests.nemesis.conftest import Deaf, Stand, effects, nemesis_of, on
 
 NODES = ("n1", "n2", "n3", "n4", "n5", *MEMBERS)
 APART = {
@@ -82,7 +80,7 @@ async def test_a_lever_that_does_nothing_is_denied(stand: Stand, fault: str) -> 
         stand.world,
         running=Deaf(stand.running, ("admin",), {}),  # type: ignore[arg-type]
     )
-    stand.nemesis = make_packages(world)[0].nemesis
+    stand.nemesis = nemesis_of(world)
     assert effects(await stand.start(fault)) == [False]
 
 
