@@ -17,7 +17,7 @@ from splitbrain.nemesis.sound import Sound as CheckedFamily
 from splitbrain.nemesis.sound import draft_problems, outcome_problems
 from splitbrain.nemesis.sound import sound as check_family
 
-from splitbrain import History, catalog
+from splitbrain import catalog
 from splitbrain.checkers.bands import fault_bands
 from splitbrain.contracts.fault import Proof
 from splitbrain.contracts.spec import TestSpec
@@ -222,7 +222,7 @@ def test_a_family_of_a_plugin_runs(tmp_path: Path, one_shot: bool) -> None:
         workload="register", substrate="sim", nemesis=("turmoil",), time_limit_s=15, rate_hz=5
     )
     test = catalog.resolve(spec, catalog.load([str(path)], catalog.builtin()))
-    bands = fault_bands(History(record_run(test, None).ops))
+    bands = fault_bands(record_run(test, None).history)
     assert {(band.fault, band.once, *effects(band.value)) for band in bands} == {
         ("unrest", one_shot, True)
     }

@@ -13,7 +13,7 @@ from splitbrain.contracts.fault import Injection, Proof
 from splitbrain.env.random import Stream
 from splitbrain.errors import HarnessError, whose
 from splitbrain.harness.validate import check_awaitable, proof_problems, short_repr
-from splitbrain.history.writable import unwritable
+from splitbrain.history.op import unwritable
 from splitbrain.nemesis.base import FaultInjector
 
 

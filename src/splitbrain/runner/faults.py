@@ -135,16 +135,15 @@ def _option_words(spec: TestSpec) -> Mapping[str, tuple[str, ...] | None]:
 
 def check_words(spec: TestSpec, faults: FaultSet) -> None:
     """Reject (RequestError) unknown words in the options ``targets`` and ``shapes``."""
-    given = _option_words(spec)
-    roles, shapes = roles_and_shapes(
-        faults.system, [w for words in given.values() for w in words or ()]
-    )
-    for name, kind, known in (
-        ("targets", "target", roles),
-        ("shapes", "partition shape", shapes),
-    ):
-        if (words := given[name]) is not None:
-            Option(words="", some_of=known, kind=kind).check(name, ",".join(words))
+    given = [word for words in _option_words(spec).values() for word in words or ()]
+    roles, shapes = roles_and_shapes(faults.system, given)
+    allowed = {
+        "targets": Option(words="", some_of=roles, kind="target"),
+        "shapes": Option(words="", some_of=shapes, kind="partition shape"),
+    }
+    for name, value in spec.options.items():
+        if name in allowed:
+            allowed[name].check(name, value)
 
 
 def refuse_missing(spec: TestSpec, system: System, faults: FaultSet) -> None:

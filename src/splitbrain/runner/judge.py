@@ -41,7 +41,6 @@ from splitbrain.nemesis.rotation import RotationOptions
 from splitbrain.results.bands import left_out_counts
 from splitbrain.runner.catalog import Catalog, Parts
 from splitbrain.runner.faults import faults_of
-from splitbrain.runner.limits import enforced
 
 EXIT_CODES: dict[Verdict, int] = {"valid": 0, "invalid": 1, "unknown": 3}
 _WORST_FIRST = (1, 4, 2, 3, 0)

@@ -21,7 +21,6 @@ from splitbrain.results.report.roles import leader_terms
 from splitbrain.results.runs import StoredRun
 from splitbrain.results.text import clock
 from splitbrain.runner.catalog import Parts
-from splitbrain.runner.cause import cause_of
 from splitbrain.runner.faults import faults_of
 from splitbrain.runner.specify import rerun_command
 
