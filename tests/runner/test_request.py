@@ -113,3 +113,37 @@ def test_a_malformed_request_starts_nothing(settings, error, message, tmp_path):
     with pytest.raises(error, match=message):
         run("register", **{"store": tmp_path, **settings})
     assert not list(tmp_path.iterdir())
+
+
+@pytest.mark.parametrize(
+    ("store", "signals", "printed"),
+    [
+        ("store", [signal.SIGTERM], "interrupted: True"),
+        ("store", [signal.SIGTERM, signal.SIGINT], "Abandoned"),
+        (None, [signal.SIGINT], "KeyboardInterrupt"),
+    ],
+)
+def test_a_script_continues_after_signals_with_its_own_handlers(
+    store, signals, printed, tmp_path
+):
+    script = f"""
+import signal, splitbrain
+pending = {[int(number) for number in signals]}
+def progress(state):
+    while pending:
+        signal.raise_signal(pending.pop(0))
+try:
+    result = splitbrain.run("register", on="sim", time_limit=1e5, store={store!r}, progress=progress)
+    print("interrupted:", result.interrupted)
+except BaseException as error:
+    print(type(error).__name__)
+print(signal.getsignal(signal.SIGINT) is signal.default_int_handler)
+"""
+    completed = subprocess.run(
+        [sys.executable, "-c", script],
+        cwd=tmp_path,
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    assert (completed.stdout.splitlines(), completed.stderr) == ([printed, "True"], "")

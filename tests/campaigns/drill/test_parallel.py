@@ -110,21 +110,32 @@ def test_one_that_dies_is_told_and_the_others_are_as_ever(
     )
 
 
-def test_a_signal_ends_all_that_go_on(
-    tool: Any, write: Callable[..., Path], wait_for: Callable[..., None]
-) -> None:
+@pytest.fixture
+def child(tool: Any, write: Callable[..., Path], wait_for: Callable[..., None]) -> Any:
+    """A drill with two runs in progress."""
     child = tool.start("drill", write(ENDLESS), "--jobs", "2", "--json")
     runs = tool.store / "drills" / "some" / "latest" / "runs" / "register"
     wait_for(
-        lambda: (
-            sum(history.stat().st_size > 20_000 for history in runs.glob("*/history.jsonl"))
-            == 2
-        ),
+        lambda: sum(path.stat().st_size > 20_000 for path in runs.glob("*/history.jsonl")) == 2,
         "two runs with some events",
     )
+    return child
+
+
+def test_a_signal_ends_all_that_go_on(child: Any) -> None:
     child.send_signal(signal.SIGTERM)
     out, err = child.communicate(timeout=60)
     assert child.returncode == 3, err
     (scenario,) = json.loads(out)["scenarios"]
     assert [run["reason"] for run in scenario["runs"]] == ["unfinished"] * 2
     assert scenario["why"] == "interrupted: 1 of 3 seeds were not run"
+
+
+def test_a_second_signal_abandons_all_runs_in_progress(child: Any) -> None:
+    child.send_signal(signal.SIGTERM)
+    child.send_signal(signal.SIGINT)
+    out, err = child.communicate(timeout=60)
+    assert child.returncode == 4, err
+    (scenario,) = json.loads(out)["scenarios"]
+    assert [run["reason"] for run in scenario["runs"]] == ["Abandoned"] * 2
+    assert all(run["directory"] for run in scenario["runs"])

@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+import json
+import signal
 from pathlib import Path
 from typing import Any
 
 import msgspec
+import psutil
 import pytest
 
 from splitbrain.campaigns.drill.matrix import Catalogs
@@ -457,3 +460,15 @@ def test_a_real_finding_has_a_report_and_repeats_exactly(tmp_path: Path) -> None
     assert (Path(finding.directory) / "report.html").exists()
     assert Path(finding.test).exists()
     assert "--bug ack-on-append" in finding.command
+
+
+def test_a_signal_ends_a_hunt_and_its_workers(tool: Any, wait_for: Any) -> None:
+    child = tool.start("hunt", "--jobs", 1, "--seed", 1, "--json")
+    wait_for(psutil.Process(child.pid).children, "a worker")
+    workers = psutil.Process(child.pid).children()
+    child.send_signal(signal.SIGTERM)
+    out, err = child.communicate(timeout=60)
+    row = json.loads(out)
+    assert (row["interrupted"], row["exit"]) == (True, child.returncode), err
+    assert not any(worker.is_running() for worker in workers)
+    assert (tool.store / "hunt" / "index.html").exists()
