@@ -5,11 +5,11 @@ import signal
 import subprocess
 import sys
 
-import psutil
 import pytest
 
 from splitbrain.runner import pool as pools
 from splitbrain.runner.pool import WorkerExit, WorkerPool
+from splitbrain.substrates.tools import procfs
 from tests.commands.conftest import wait_for
 
 TASKS = """
@@ -41,7 +41,7 @@ def test_a_worker_that_dies_loses_only_its_own_task():
         assert results["dies"] == WorkerExit("signal SIGKILL")
         pool.submit("again", os.getpid)
         assert all_results(pool) == {"again": results["lives"]}
-    assert not psutil.pid_exists(results["lives"])
+    assert procfs.read_process(results["lives"]) is None
 
 
 @pytest.mark.parametrize("reason", ["died while idle", "too large"])
@@ -85,13 +85,6 @@ print(pid, flush=True)
 time.sleep(600)
 """
     with subprocess.Popen([sys.executable, "-c", program], stdout=subprocess.PIPE) as parent:
-        worker = psutil.Process(int(parent.stdout.readline()))
+        worker = procfs.read_process(int(parent.stdout.readline()))
         parent.kill()
-    wait_for(lambda: has_exited(worker), "the worker's exit")
-
-
-def has_exited(process):
-    try:
-        return process.status() == psutil.STATUS_ZOMBIE
-    except psutil.NoSuchProcess:
-        return True
+    wait_for(lambda: not procfs.is_running(worker.pid, worker.start), "the worker's exit")

@@ -11,8 +11,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from splitbrain import run
 from splitbrain.errors import RequestError, UnknownName, Unsupported
-from splitbrain.runner.request import run
 
 SHORT = {"on": "sim", "time_limit": 3, "seed": 5}
 BUGGY = {

@@ -21,8 +21,8 @@ from splitbrain.history.jsonl import encode_op
 from splitbrain.results.hunts import Difference, ReplayOutput
 from splitbrain.results.runs import StoredRun, is_run, read_run, read_spec
 from splitbrain.runner import catalog as catalogs
-from splitbrain.runner.catalog import Catalog, parts_of
-from splitbrain.runner.judge import judge_run
+from splitbrain.runner.catalog import Catalog
+from splitbrain.runner.judge import stored_verdict
 from splitbrain.runner.result import RunResult
 from splitbrain.runner.run import run
 
@@ -139,7 +139,7 @@ def _line(history: History, index: int) -> str | None:
 
 
 def _replay_on_nodes(original: StoredRun, catalog: Catalog, store: Path) -> ReplayResult:
-    result = original.result or judge_run(parts_of(original.spec, catalog), original.history)
+    result = stored_verdict(original, catalog)
     finished = run(repeated_spec(original.spec, original.history), catalog, store=store)
     before = _verdict_text(result.verdict, [anomaly.kind for anomaly in result.evidence])
     now = _verdict_text(finished.verdict, finished.kinds_in_order)

@@ -33,13 +33,15 @@ from splitbrain.checkers.stats import StatsChecker
 from splitbrain.checkers.undecodable import UNDECODABLE, UndecodableChecker, undecodable
 from splitbrain.checkers.unhandled import UnhandledChecker
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Checker, Result, Verdict
+from splitbrain.contracts.shared_options import ConsistencyOptions, RunOptions
 from splitbrain.errors import BadOperation, RequestError, UnknownName
 from splitbrain.history.history import History
 from splitbrain.history.independent import may_be_tuples
 from splitbrain.history.op import NEMESIS
 from splitbrain.nemesis.rotation import RotationOptions
 from splitbrain.results.bands import left_out_counts
-from splitbrain.runner.catalog import Catalog, Parts
+from splitbrain.results.runs import StoredRun
+from splitbrain.runner.catalog import Catalog, Parts, parts_of
 from splitbrain.runner.faults import faults_of
 
 EXIT_CODES: dict[Verdict, int] = {"valid": 0, "invalid": 1, "unknown": 3}
@@ -129,21 +131,22 @@ def judge_run(
         if name in checkers:
             checkers[name] = checkers.pop(name)
     if budget is None:
-        budget = Budget(float(parts.spec.options.get("check-seconds", 60)))
+        budget = Budget(RunOptions.of(parts.spec).check_seconds)
     result = _check_within(budget, compose(checkers), history, checker_options)
     verdicts = {name: part.verdict for name, part in result.checkers.items()}
-    is_contradictory = (verdicts.get("isolation"), verdicts.get("timestamps")) == (
-        INVALID,
-        VALID,
+    is_contradictory = (
+        verdicts.get("isolation") == INVALID and verdicts.get("timestamps") == VALID
     )
-    if is_contradictory and "level" not in parts.catalog.spec_for_builtins(parts.spec).options:
+    level = ConsistencyOptions.of(parts.catalog.spec_for_builtins(parts.spec)).level
+    if is_contradictory and level is None:
         summary = (
             f"{result.summary}; by the timestamps of the transactions all is right, so they are wrong, "
             "or clients are"
         )
         result = msgspec.structs.replace(result, summary=summary)
     if result.verdict == UNKNOWN:
-        result = _with_findings(result, history, external="endpoints" in parts.spec.options)
+        is_external = RunOptions.of(parts.spec).endpoints is not None
+        result = _with_findings(result, history, external=is_external)
     lost = acknowledged_lost(result)
     if lost is None:
         return result
@@ -152,6 +155,11 @@ def judge_run(
     figures = msgspec.structs.replace(figures, stats={**figures.stats, "lost": lost})
     updated_results = {**result.checkers, "availability": figures}
     return msgspec.structs.replace(result, stats={"lost": lost}, checkers=updated_results)
+
+
+def stored_verdict(run: StoredRun, catalog: Catalog) -> Result:
+    """The verdict in a run's result.json.  A run without one is checked now."""
+    return run.result or judge_run(parts_of(run.spec, catalog), run.history)
 
 
 def _with_findings(result: Result, history: History, *, external: bool) -> Result:

@@ -10,7 +10,7 @@ from typing import Any
 import splitbrain
 from splitbrain.checkers.verdict import Result
 from splitbrain.contracts.system import explanation_of, fault_model_of, with_defaults
-from splitbrain.errors import HostError
+from splitbrain.errors import HostError, RequestError
 from splitbrain.history.history import History
 from splitbrain.nemesis.base import FaultSet
 from splitbrain.results.anomalies import findings, pick
@@ -18,10 +18,11 @@ from splitbrain.results.bands import bands_of
 from splitbrain.results.logs import LogLine, log_lines_around, started_wall_ns
 from splitbrain.results.report import CARDS_MAX, ReportData, write_report
 from splitbrain.results.report.roles import leader_terms
-from splitbrain.results.runs import StoredRun
+from splitbrain.results.runs import StoredRun, is_run, read_run
 from splitbrain.results.text import clock
-from splitbrain.runner.catalog import Parts
+from splitbrain.runner.catalog import Catalog, Parts, parts_of
 from splitbrain.runner.faults import faults_of
+from splitbrain.runner.judge import stored_verdict
 from splitbrain.runner.specify import rerun_command
 
 
@@ -49,6 +50,15 @@ def cause_of(run: StoredRun, result: Result, parts: Parts) -> str:
         f", then {term.node} from {clock(term.start_ns)}" for term in terms[1:]
     )
     return f"{explanation}; {terms[0].node} led{later_leaders}"
+
+
+def rewrite_report(directory: Path, catalog: Catalog, output: Path | None = None) -> Path:
+    """Write the report of a stored run again, by default to its directory; returns its path."""
+    if not is_run(directory):
+        raise RequestError(f"{directory}: not a run directory (it has no spec.json)")
+    run, path = read_run(directory), output or directory / "report.html"
+    write_run_report(run, stored_verdict(run, catalog), parts_of(run.spec, catalog), path)
+    return path
 
 
 def write_run_report(run: StoredRun, result: Result, parts: Parts, path: Path) -> None:

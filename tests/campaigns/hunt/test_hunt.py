@@ -10,7 +10,6 @@ from pathlib import Path
 from typing import Any
 
 import msgspec
-import psutil
 import pytest
 
 from splitbrain.campaigns.drill.matrix import Catalogs
@@ -39,6 +38,7 @@ from splitbrain.errors import RequestError
 from splitbrain.results.hunts import Cause, Finding, Shrunk
 from splitbrain.runner.result import RunResult
 from splitbrain.runner.run import Abandoned, BrokenRun
+from splitbrain.substrates.tools import procfs
 from splitbrain.systems.minitikv.faults.failpoint import FailPoint
 from splitbrain.systems.minitikv.garbage import GarbageCollector
 from splitbrain.systems.minitikv.sessions import TxnSession
@@ -464,11 +464,15 @@ def test_a_real_finding_has_a_report_and_repeats_exactly(tmp_path: Path) -> None
 
 def test_a_signal_ends_a_hunt_and_its_workers(tool: Any, wait_for: Any) -> None:
     child = tool.start("hunt", "--jobs", 1, "--seed", 1, "--json")
-    wait_for(psutil.Process(child.pid).children, "a worker")
-    workers = psutil.Process(child.pid).children()
+
+    def children() -> list[procfs.Process]:
+        return [process for process in procfs.processes() if process.parent == child.pid]
+
+    wait_for(children, "a worker")
+    workers = children()
     child.send_signal(signal.SIGTERM)
     out, err = child.communicate(timeout=60)
     row = json.loads(out)
     assert (row["interrupted"], row["exit"]) == (True, child.returncode), err
-    assert not any(worker.is_running() for worker in workers)
+    assert not any(procfs.is_running(worker.pid, worker.start) for worker in workers)
     assert (tool.store / "hunt" / "index.html").exists()

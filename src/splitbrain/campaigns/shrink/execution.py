@@ -16,8 +16,8 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import HostError, RequestError
 from splitbrain.results.anomalies import findings
 from splitbrain.results.hunts import Shrunk
-from splitbrain.runner.catalog import Catalog, make_system, parts_of
-from splitbrain.runner.judge import judge_run
+from splitbrain.runner.catalog import Catalog, make_system
+from splitbrain.runner.judge import stored_verdict
 from splitbrain.runner.result import RunResult
 from splitbrain.runner.run import run
 
@@ -90,7 +90,7 @@ def shrink_run(
     """
     catalog = stored_catalog(directory, load)
     original = stored_run(directory)
-    result = original.result or judge_run(parts_of(original.spec, catalog), original.history)
+    result = stored_verdict(original, catalog)
     if result.verdict != INVALID:
         raise RequestError(
             f"{directory}: the run is {result.verdict}, so there is nothing to shrink"
