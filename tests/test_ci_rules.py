@@ -45,7 +45,7 @@ def test_only_failures_of_real_processes_are_retried(tmp_path, sources, passes, 
         (tmp_path / f"test_{number}.py").write_text(f"import pytest\n{source}")
     retry_list = tmp_path / "retry.txt"
     retry_list.touch()
-    plugins = ["-p", "xdist.plugin", "-p", "tests.strict_ci", "-Werror"]
+    plugins = ["-p", "xdist.plugin", "-p", "tests.strict_ci", "-Werror", "-omarkers=processes"]
     completed = subprocess.run(
         [sys.executable, "-m", "pytest", *plugins, "-n1", f"--ci={retry_list}"],
         cwd=tmp_path,
