@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 
 import splitbrain.substrates.agent as agent
 from splitbrain.contracts.fault import Shape
-from splitbrain.substrates.agent.datagrams import HEARTBEAT, Datagram, Tally, decode
+from splitbrain.substrates.agent.endpoint import HEARTBEAT, Datagram, Tally, decode
 from splitbrain.substrates.agent.firewall import State, chains_of, leftovers_text, restore_text
 from splitbrain.substrates.agent.loop import Loop
 from splitbrain.substrates.agent.shaper import LinkShape, ShapedLink, flip_bit

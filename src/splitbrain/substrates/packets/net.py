@@ -41,7 +41,7 @@ from splitbrain.contracts.fault import Cut, Shape, combined
 from splitbrain.contracts.testbed import LinkCount, RunInfo
 from splitbrain.env.random import Random
 from splitbrain.errors import HostError, UnknownName, Unsupported
-from splitbrain.substrates.agent.datagrams import (
+from splitbrain.substrates.agent.endpoint import (
     ECHO,
     ECHO_REPLY,
     HEARTBEAT,
