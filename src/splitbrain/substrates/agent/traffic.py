@@ -12,11 +12,17 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
-from .arguments import Refused, address, addresses, integer, json_object, number
+from .arguments import (
+    Refused,
+    address,
+    addresses,
+    integer,
+    json_object,
+    number,
+)
 from .firewall import QUEUE, Firewall
 from .loop import Loop
-from .nfqueue import INPUT, OUTPUT, Queue
-from .shaper import LinkKey, LinkShape, Shaper
+from .shaper import INPUT, OUTPUT, LinkKey, LinkShape, Queue, Shaper
 
 _MS_NS = 1_000_000
 _HOUR_MS = 3_600_000
