@@ -209,7 +209,7 @@ def test_a_new_connection_fails_under_a_cut_and_passes_after_it(lab, tmp_path) -
 
 def test_the_agent_runs_alone_and_survives_nonsense(lab, tmp_path) -> None:
     path = tmp_path / "agent.pyz"
-    module = "splitbrain.substrates.agent.main"
+    module = "splitbrain.substrates.agent.__main__"
     path.write_bytes(zip_application(module, AGENT))
     assert zip_application(module, AGENT) == path.read_bytes()
     space = lab.nodes["n1"].space

@@ -29,7 +29,7 @@ NODES_NEED = (3, 11)
 """The Python of nodes of minitikv, and of disks with faults."""
 _SWEEP_S = 30.0
 _TOOLS = {
-    "agent": ("splitbrain.substrates.agent.main", AGENT),
+    "agent": ("splitbrain.substrates.agent.__main__", AGENT),
     "supervisor": ("splitbrain.substrates.ssh.remote.supervisor", SUPERVISOR),
 }
 """The tools that run on hosts: the main module of each, and the files that it needs."""
