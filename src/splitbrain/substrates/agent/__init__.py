@@ -15,13 +15,12 @@ Requests may overlap: some answers take time (``seen``, ``echo``).  When standar
 because the tool has died, the agent removes all of its rules and queues, and ends.  If the agent
 itself is killed, its guard does that.
 
-- ``datagrams``  the datagrams that agents send each other, and their counts (pure)
-- ``endpoint``   the UDP socket: heartbeats, probes, echoes
+- ``__main__``   the verbs, and the protocol
+- ``endpoint``   the UDP socket: heartbeats, probes and echoes
 - ``firewall``   iptables rules that drop or queue packets
-- ``nfqueue``    the kernel's packet queue, over netlink
-- ``shaper``     decides when each queued packet may pass
-- ``traffic``    combines rules and queue
-- ``loop``       files and timers;  ``arguments``: checks of arguments;  ``main``: the verbs
+- ``shaper``     the kernel's packet queue, and when each queued packet may pass
+- ``loop``       an event loop for files and timers
+- ``arguments``  validation of the arguments of requests
 """
 
 VERSION = 1

@@ -407,3 +407,7 @@ def main() -> None:
     for sock in (*sockets, claim):
         if sock is not None:
             sock.close()
+
+
+if __name__ == "__main__":
+    main()
