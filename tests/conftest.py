@@ -86,8 +86,8 @@ def pytest_sessionfinish(session: pytest.Session) -> None:
     if not any(item.get_closest_marker("docker") for item in getattr(session, "items", ())):
         return
     from splitbrain.substrates.docker import image
+    from splitbrain.substrates.docker.engine import RUN
     from splitbrain.substrates.docker.heal import remove_labelled
-    from splitbrain.substrates.docker.names import RUN
 
     with contextlib.suppress(SplitbrainError), contextlib.closing(image.connect()) as client:
         volumes = client.volumes.list(filters={"label": RUN})

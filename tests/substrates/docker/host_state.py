@@ -17,7 +17,7 @@ from typing import Any
 
 import docker.errors
 
-from splitbrain.substrates.docker.names import RUN, object_name
+from splitbrain.substrates.docker.engine import RUN, object_name
 from splitbrain.substrates.journal import read_acts, read_link
 from splitbrain.substrates.tools import procfs
 

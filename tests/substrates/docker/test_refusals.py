@@ -14,7 +14,7 @@ import pytest
 from splitbrain.contracts.testbed import Testbed
 from splitbrain.errors import HostError
 from splitbrain.substrates.docker import engine as engines
-from splitbrain.substrates.docker.names import RUN, object_name
+from splitbrain.substrates.docker.engine import RUN, object_name
 from tests.substrates.conftest import Case
 
 from .conftest import DockerTool

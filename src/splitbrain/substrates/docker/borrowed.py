@@ -37,9 +37,8 @@ import msgspec
 from docker import DockerClient
 from splitbrain.contracts.testbed import Program
 from splitbrain.errors import HostError, RequestError, UnknownName, Unsupported
-from splitbrain.substrates.docker.engine import Engine, LogCopy
+from splitbrain.substrates.docker.engine import Engine, LogCopy, returncode
 from splitbrain.substrates.docker.image.engine import engine_errors
-from splitbrain.substrates.docker.names import returncode
 from splitbrain.substrates.docker.node import ContainerHost, ContainerInstance, ContainerTestbed
 from splitbrain.substrates.docker.options import DockerOptions
 from splitbrain.substrates.docker.testbed import DockerTestbed

@@ -1,4 +1,4 @@
-"""The client of the Docker engine: calls that do not block the event loop, and events.
+"""The client of the Docker engine, its events, and the names and labels of a run's objects.
 
 The SDK blocks, so each call runs in a thread.  The engine's event stream tells at once when a node
 ends by itself.
@@ -8,7 +8,9 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import hashlib
 import os
+import re
 import threading
 import time
 from collections.abc import Callable, Coroutine, Mapping, Sequence
@@ -31,6 +33,40 @@ SHORT_TIMEOUT_S = 3
 
 _RETRY_S = 0.2
 _CLOSE_S = 2.0
+
+
+RUN = "splitbrain.run"
+"""The label of all objects that a run creates; its value is the run's own label."""
+NODE = "splitbrain.node"
+
+
+def object_name(label: str, *parts: str) -> str:
+    """A name that the engine accepts, unique for each run.
+
+    >>> object_name("run:7", "n1")
+    'splitbrain-run-7-d778a3-n1'
+    """
+    safe_label = re.sub(r"[^A-Za-z0-9_.-]+", "-", label)[-40:]
+    digest = hashlib.sha256(label.encode()).hexdigest()[:6]
+    return "-".join(("splitbrain", safe_label, digest, *parts))
+
+
+def labels(label: str, node: str = "") -> Mapping[str, str]:
+    """The labels of an object of this run.
+
+    >>> labels("r7", "n1")
+    {'splitbrain.run': 'r7', 'splitbrain.node': 'n1'}
+    """
+    return {RUN: label, **({NODE: node} if node else {})}
+
+
+def returncode(exit_code: int) -> int:
+    """Convert an engine's exit code to Python's: negative after a signal.
+
+    >>> returncode(137), returncode(3)
+    (-9, 3)
+    """
+    return 128 - exit_code if 128 < exit_code < 128 + 65 else exit_code
 
 
 class Engine:

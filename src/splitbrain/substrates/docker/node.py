@@ -34,8 +34,7 @@ from splitbrain.contracts.testbed import ExecResult, Program, RunInfo
 from splitbrain.errors import HostError
 from splitbrain.substrates.addresses import PORT
 from splitbrain.substrates.docker.agents import why_foreign
-from splitbrain.substrates.docker.engine import Engine
-from splitbrain.substrates.docker.names import labels, object_name, returncode
+from splitbrain.substrates.docker.engine import Engine, labels, object_name, returncode
 from splitbrain.substrates.package_tree import tar_archive, unpack_tar
 from splitbrain.substrates.packets.client import Agent
 from splitbrain.substrates.packets.net import PacketNet

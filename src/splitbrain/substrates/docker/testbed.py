@@ -20,9 +20,8 @@ from splitbrain.substrates.addresses import (
     routes,
 )
 from splitbrain.substrates.docker.agents import agent_argv, agents_on_host
-from splitbrain.substrates.docker.engine import Engine, EngineEvents
+from splitbrain.substrates.docker.engine import RUN, Engine, EngineEvents, labels, object_name
 from splitbrain.substrates.docker.image import Step, default_tag, ensure
-from splitbrain.substrates.docker.names import RUN, labels, object_name
 from splitbrain.substrates.docker.node import (
     CONFIG,
     CONTROL,
