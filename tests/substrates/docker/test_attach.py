@@ -15,8 +15,8 @@ from splitbrain.contracts.fault import Fault
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.testbed import Program, Testbed
 from splitbrain.errors import HostError, RequestError, SplitbrainError, UnknownName, Unsupported
-from splitbrain.substrates.docker.agents import why_foreign
 from splitbrain.substrates.docker.borrowed import make_targets
+from splitbrain.substrates.docker.node import why_foreign
 from splitbrain.substrates.docker.substrate import DockerSubstrate, node_names
 from tests.commands.conftest import wait_for
 

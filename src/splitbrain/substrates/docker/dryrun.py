@@ -34,9 +34,9 @@ from splitbrain.substrates.addresses import (
     gateway_of,
 )
 from splitbrain.substrates.agent.firewall import State, chains_of, restore_text
-from splitbrain.substrates.docker.agents import agent_argv, agents_on_host
 from splitbrain.substrates.docker.engine import labels, object_name
 from splitbrain.substrates.docker.image import connect, default_tag
+from splitbrain.substrates.docker.node import agent_argv, agents_on_host
 from splitbrain.substrates.docker.options import DockerOptions
 from splitbrain.substrates.packets.net import AgentFaults, agent_faults
 from splitbrain.substrates.real.links import LinkFault

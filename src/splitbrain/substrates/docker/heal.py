@@ -15,10 +15,10 @@ import docker.errors
 import requests.exceptions
 
 import docker
-from splitbrain.substrates.docker.agents import agent_argv, why_foreign
 from splitbrain.substrates.docker.borrowed import Borrowed, borrowed_by_engine, give_back
 from splitbrain.substrates.docker.engine import RUN, labels
 from splitbrain.substrates.docker.image.engine import reason
+from splitbrain.substrates.docker.node import agent_argv, why_foreign
 from splitbrain.substrates.journal import Act
 
 _AGENT_S = 30

@@ -22,6 +22,7 @@ import contextlib
 import io
 import os
 import posixpath
+import shutil
 import signal
 import tarfile
 from collections.abc import Mapping, Sequence
@@ -33,10 +34,9 @@ import msgspec
 from splitbrain.contracts.testbed import ExecResult, Program, RunInfo
 from splitbrain.errors import HostError
 from splitbrain.substrates.addresses import PORT
-from splitbrain.substrates.docker.agents import why_foreign
 from splitbrain.substrates.docker.engine import Engine, labels, object_name, returncode
 from splitbrain.substrates.package_tree import tar_archive, unpack_tar
-from splitbrain.substrates.packets.client import Agent
+from splitbrain.substrates.packets.client import AGENT_ARGV, Agent, netns_prefix
 from splitbrain.substrates.packets.net import PacketNet
 from splitbrain.substrates.packets.testbed import PacketHost
 from splitbrain.substrates.real.disk import LocalDisk, needs_disk
@@ -53,7 +53,6 @@ LOG, EVENTS, CONTROL, GO = (
     f"{RUN_DIR}/go",
 )
 GATE = f'until [ -e {GO} ]; do sleep 0.01 || sleep 1; done; exec "$@" >>{LOG} 2>&1'
-
 PERIOD_US = 100_000
 _QUOTA_US_MIN = 1_000
 _HEADROOM_BYTES = 16 << 20
@@ -522,3 +521,56 @@ async def _starve(engine: Engine, container: str, instance: ContainerInstance) -
             f"container {container[:12]}: the kernel did not kill its first process within "
             f"{_WAIT_S:.0f} s of its memory being used up; does its image have sh, head and tail?"
         )
+
+
+def agents_on_host(packets: str) -> bool:
+    """Whether agents run on this machine, which needs root; ``packets`` is the option of that name."""
+    return packets != "container" and os.geteuid() == 0 and shutil.which("nsenter") is not None
+
+
+def agent_argv(
+    container: str, pid: int, *, image: str, container_labels: Mapping[str, str]
+) -> tuple[str, ...]:
+    """The command that runs an agent in the network namespace of a container.
+
+    Args:
+        container: its id.
+        pid: the pid of its first process on this machine.
+        image: the image of a helper container; empty: run the agent on this machine.
+        container_labels: labels of the helper container.
+    """
+    if not image:
+        return (*netns_prefix(pid), *AGENT_ARGV)
+    return (
+        *("docker", "run", "--rm", "-i", f"--network=container:{container}"),
+        *("--cap-add=NET_ADMIN", "--cap-add=NET_RAW", "--user=0"),
+        *(f"--label={name}={value}" for name, value in container_labels.items()),
+        *("--entrypoint=python3", image, "-m", "splitbrain.substrates.agent"),
+    )
+
+
+def why_foreign(container: str, pid: int) -> str:
+    """Why a process of this machine does not belong to the container; empty if it does, or is gone.
+
+    The pid comes from the engine.  If that runs on another machine, or in another pid namespace,
+    the same pid here is another process, and a packet rule in its namespace might cut off this
+    machine.
+    """
+    try:
+        is_container_process = container in Path(f"/proc/{pid}/cgroup").read_text(
+            encoding="utf-8"
+        )
+        with contextlib.suppress(
+            PermissionError
+        ):  # without root, no rules are made from this machine
+            is_container_process = is_container_process and not os.path.samefile(
+                f"/proc/{pid}/ns/net", "/proc/self/ns/net"
+            )
+    except OSError:
+        return ""
+    if is_container_process:
+        return ""
+    return (
+        f"process {pid} of this machine does not belong to container {container[:12]}: splitbrain must "
+        "run on the same machine as the Docker engine, and see its processes"
+    )

@@ -19,7 +19,6 @@ from splitbrain.substrates.addresses import (
     gateway_of,
     routes,
 )
-from splitbrain.substrates.docker.agents import agent_argv, agents_on_host
 from splitbrain.substrates.docker.engine import RUN, Engine, EngineEvents, labels, object_name
 from splitbrain.substrates.docker.image import Step, default_tag, ensure
 from splitbrain.substrates.docker.node import (
@@ -30,6 +29,8 @@ from splitbrain.substrates.docker.node import (
     ContainerHost,
     ContainerSettings,
     CreatedContainer,
+    agent_argv,
+    agents_on_host,
 )
 from splitbrain.substrates.docker.options import DockerOptions
 from splitbrain.substrates.packets.client import Agent
