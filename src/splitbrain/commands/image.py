@@ -12,8 +12,8 @@ import msgspec
 from splitbrain.commands.flags import JSON
 
 if TYPE_CHECKING:
+    from splitbrain.substrates.docker.image import Built
     from splitbrain.substrates.docker.image.base import Step
-    from splitbrain.substrates.docker.image.builder import Built
 
 
 @click.group("image")
@@ -49,7 +49,7 @@ def build(
     as_json: bool,
 ) -> None:
     """Build the image from this splitbrain, unless it is up to date."""
-    from splitbrain.substrates.docker.image.builder import build_image
+    from splitbrain.substrates.docker.image import build_image
 
     result = build_image(
         base=base,

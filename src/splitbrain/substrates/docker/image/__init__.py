@@ -17,6 +17,7 @@ import io
 import json
 import os
 import re
+import time
 from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 from textwrap import shorten
@@ -27,7 +28,7 @@ import msgspec
 import splitbrain
 from splitbrain.errors import HostError, RequestError
 from splitbrain.substrates.docker.image import base as bases
-from splitbrain.substrates.docker.image.base import OnStep, Progress, Step, Told
+from splitbrain.substrates.docker.image.base import OnStep, Progress, Step
 from splitbrain.substrates.docker.image.engine import connect, engine_errors
 from splitbrain.substrates.package_tree import tar_archive
 from splitbrain.substrates.wheels import (
@@ -359,3 +360,57 @@ def _remove_untagged(client: DockerClient) -> None:
         for image in client.images.list(filters={"dangling": True, "label": SOURCE}):
             with contextlib.suppress(docker.errors.APIError):
                 client.images.remove(str(image.id))
+
+
+class Built(msgspec.Struct, frozen=True):
+    """The result of a build.
+
+    Attributes:
+        image: the image.
+        steps: what was done, each with its seconds; none when the image was up to date.
+        seconds: total time.
+    """
+
+    image: ImageInfo
+    steps: tuple[Step, ...]
+    seconds: float
+
+
+def build_image(
+    *,
+    base: str | None = None,
+    tag: str | None = None,
+    packages: Iterable[str] = (),
+    no_cache: bool = False,
+    operator: bool = False,
+    report: OnStep | None = None,
+    told: OnStep | None = None,
+) -> Built:
+    """Build the image on the engine of the environment, unless it is up to date.
+
+    ``report`` is called with each step, once it begins and once it has ended; ``told`` is its old name.
+
+    Raises:
+        HostError: no engine, no base, or the build failed.
+    """
+    start_s = time.monotonic()
+    steps: list[Step] = []
+    report = report or told
+
+    def on_step(step: Step) -> None:
+        if step.seconds is not None or step.name == "note":
+            steps.append(step)
+        if report is not None:
+            report(step)
+
+    with contextlib.closing(connect()) as client:
+        image = build(
+            client,
+            base=base,
+            tag=tag,
+            packages=packages,
+            no_cache=no_cache,
+            operator=operator,
+            on_step=on_step,
+        )
+    return Built(image, tuple(steps), time.monotonic() - start_s)

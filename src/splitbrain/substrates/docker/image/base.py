@@ -49,8 +49,6 @@ class Step(msgspec.Struct, frozen=True):
 
 
 OnStep = Callable[[Step], None]
-Told = OnStep
-"""Its former name."""
 
 
 class Progress:
