@@ -1,4 +1,4 @@
-"""Testbeds of ``netns``: each node has a network namespace, and all are on one bridge.
+"""The substrate ``netns``: processes in their own network namespaces, connected by a bridge.
 
 ::
 
@@ -46,8 +46,6 @@ from splitbrain.substrates.real.node import LIMITS_NEED
 from splitbrain.substrates.real.process import ProcessHost
 from splitbrain.substrates.real.testbed import RealOptions, RealSubstrate, gather_all
 from splitbrain.substrates.tools.programs import find_program
-
-OPTIONS = RealOptions.declarations()
 
 _REQUIRED_PROGRAMS: Mapping[str, str] = {
     "ip": "iproute2",
@@ -190,3 +188,7 @@ class NetnsSubstrate(RealSubstrate):
 
     async def _testbed(self, run: RunInfo) -> NetnsTestbed:
         return NetnsTestbed(run, keep_data=RealOptions.from_spec(run.spec).keep_data)
+
+
+SUBSTRATES = {"netns": NetnsSubstrate}
+OPTIONS = RealOptions.declarations()
