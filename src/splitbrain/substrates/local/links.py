@@ -30,7 +30,6 @@ from splitbrain.contracts.testbed import LinkCount, RunInfo
 from splitbrain.contracts.topology import distance_ms, jitter_ms, site_of
 from splitbrain.env.random import Random
 from splitbrain.errors import UnknownName, Unsupported
-from splitbrain.substrates.local.node import LocalHost
 from splitbrain.substrates.local.probes import BareProbes, probe_client, probe_link
 from splitbrain.substrates.proxy.client import Proxies
 from splitbrain.substrates.proxy.messages import Counts, Flow, LinkSpec, LinkState
@@ -44,6 +43,7 @@ from splitbrain.substrates.real.links import (
     link_name,
 )
 from splitbrain.substrates.real.node import RealNode
+from splitbrain.substrates.real.process import ProcessHost
 
 CUT_MODES = ("mixed", "hold", "reset")
 """What a cut does (option ``cut-mode``): hold bytes, reset connections, or a random one of the two."""
@@ -135,7 +135,7 @@ class LocalNet(RealNet):
 
     def __init__(
         self,
-        nodes: Mapping[str, RealNode[LocalHost]],
+        nodes: Mapping[str, RealNode[ProcessHost]],
         proxies: Proxies | None,
         ports: Mapping[Link, Mapping[str, int]],
         *,
@@ -267,7 +267,7 @@ class LocalNet(RealNet):
         readings = ((name, reading) for (name, _), reading in self._readings.items())
         return link_counts(self._nodes, readings)
 
-    async def _read_counts(self, node: RealNode[LocalHost]) -> None:
+    async def _read_counts(self, node: RealNode[ProcessHost]) -> None:
         state = node.state()
         if not node.controllable or state.status != "running":
             return

@@ -36,8 +36,8 @@ from collections.abc import AsyncIterator, Iterator
 
 import msgspec
 
-from splitbrain.substrates.local.node import LocalHost
 from splitbrain.substrates.real.node import RealNode
+from splitbrain.substrates.real.process import ProcessHost
 from splitbrain.substrates.real.testbed import HOST
 
 _SOCK_DIAG = 4
@@ -56,7 +56,7 @@ _PEER_AT, _INODE_AT = 24, 68
 _LOOPBACK = socket.inet_aton("127.0.0.1")
 
 
-Node = RealNode[LocalHost]
+Node = RealNode[ProcessHost]
 
 
 class Connection(msgspec.Struct, frozen=True):

@@ -12,7 +12,7 @@ from typing import Literal
 from splitbrain.contracts.fault import Fault
 from splitbrain.contracts.option import option
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.testbed import Links, RunInfo
+from splitbrain.contracts.testbed import Links, Program, RunInfo
 from splitbrain.contracts.topology import site_of
 from splitbrain.errors import HostError, RequestError
 from splitbrain.substrates.heal import end_labelled
@@ -23,17 +23,18 @@ from splitbrain.substrates.local.links import (
     open_site_proxies,
     proxy_name,
 )
-from splitbrain.substrates.local.node import LocalHost
 from splitbrain.substrates.proxy.client import Proxies
 from splitbrain.substrates.proxy.messages import LinkSpec
 from splitbrain.substrates.real.links import CLIENT, Link
 from splitbrain.substrates.real.node import LIMITS_NEED
+from splitbrain.substrates.real.process import ProcessHost, ProcessInstance
 from splitbrain.substrates.real.testbed import (
     HOST,
     RealOptions,
     RealSubstrate,
     RealTestbed,
     ReservedPort,
+    RunFiles,
     gather_all,
 )
 
@@ -74,6 +75,27 @@ class LocalOptions(RealOptions, owner="local"):
                 f"option port-base={self.port_base}: choose one from 1024 to "
                 f"{65536 - len(spec.nodes)}, so that each of {len(spec.nodes)} nodes has a port"
             )
+
+
+class LocalHost(ProcessHost):
+    """The host of one node, whose process listens on the loopback interface.
+
+    Args:
+        ports: its reserved ports by name; that of the node's address has an empty name.
+    """
+
+    def __init__(
+        self, name: str, ports: Mapping[str, ReservedPort], files: RunFiles, run: RunInfo
+    ) -> None:
+        addresses = {port: f"{HOST}:{reserved.number}" for port, reserved in ports.items()}
+        super().__init__(name, files.paths(name, addresses.pop(""), addresses), run)
+        self._ports = ports
+
+    async def launch(self, program: Program, environment: Mapping[str, str]) -> ProcessInstance:
+        """Start the program, unless another program uses its ports."""
+        for port in self._ports.values():
+            port.check_free(self.name)
+        return await super().launch(program, environment)
 
 
 class LocalTestbed(RealTestbed[LocalHost]):
