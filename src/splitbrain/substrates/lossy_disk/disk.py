@@ -29,8 +29,7 @@ import msgspec
 
 from splitbrain.env.random import Random
 from splitbrain.substrates.lossy_disk.backing import Backing
-from splitbrain.substrates.lossy_disk.content import PAGE
-from splitbrain.substrates.lossy_disk.inode import DirEntry, Inode
+from splitbrain.substrates.lossy_disk.content import PAGE, DirEntry, Inode
 from splitbrain.substrates.lossy_disk.journal import Journal
 
 _NAME_MAX = 255
