@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from splitbrain.substrates.lossy_disk.content import DirEntry, Inode
 from splitbrain.substrates.lossy_disk.disk import LossyDisk, Lost
+from splitbrain.substrates.lossy_disk.inode import DirEntry, Inode
 
 NAMES = ["/a", "/b", "/c", "/d", "/d/a", "/d/b", "/d/e", "/d/e/a", "/f", "/f/a"]
 SIZES = [0, 1, 100, 511, 512, 3000, 4096, 5000, 9000]

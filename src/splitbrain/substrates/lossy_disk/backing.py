@@ -10,7 +10,7 @@ import os
 import stat
 from collections.abc import Iterator
 
-from splitbrain.substrates.lossy_disk.content import Change, DirEntry, Inode
+from splitbrain.substrates.lossy_disk.inode import Change, DirEntry, Inode
 
 
 class Backing:

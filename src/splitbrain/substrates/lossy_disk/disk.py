@@ -1,6 +1,6 @@
 """The tree of files as programs see it, above the directory that a power loss would leave.
 
-Files keep their unsynced bytes (:mod:`~splitbrain.substrates.lossy_disk.content`).  All other changes
+Files keep their unsynced bytes (:mod:`~splitbrain.substrates.lossy_disk.inode`).  All other changes
 wait in a :mod:`~splitbrain.substrates.lossy_disk.journal`, which has the rules for what survives.
 
     >>> import tempfile
@@ -29,7 +29,7 @@ import msgspec
 
 from splitbrain.env.random import Random
 from splitbrain.substrates.lossy_disk.backing import Backing
-from splitbrain.substrates.lossy_disk.content import PAGE, DirEntry, Inode
+from splitbrain.substrates.lossy_disk.inode import PAGE, DirEntry, Inode
 from splitbrain.substrates.lossy_disk.journal import Journal
 
 _NAME_MAX = 255
@@ -280,7 +280,7 @@ class LossyDisk:
         """Go back to what is on the real disk; no file may be open.
 
         Half of the files with unsynced bytes lose them all.  In the others a part of them may survive,
-        see :meth:`~splitbrain.substrates.lossy_disk.content.Content.tear`.
+        see :meth:`~splitbrain.substrates.lossy_disk.inode.Content.tear`.
         """
         self._journal.advance()
         paths = self._paths()

@@ -15,8 +15,8 @@ import time
 
 import msgspec
 
-from splitbrain.substrates.lossy_disk.content import Inode
 from splitbrain.substrates.lossy_disk.disk import LossyDisk
+from splitbrain.substrates.lossy_disk.inode import Inode
 
 
 class SyncCounts(msgspec.Struct, kw_only=True):

@@ -24,9 +24,9 @@ from typing import Any, NamedTuple
 
 import mfusepy
 
-from splitbrain.substrates.lossy_disk.content import Inode
 from splitbrain.substrates.lossy_disk.disk import LossyDisk
 from splitbrain.substrates.lossy_disk.faults import Faults
+from splitbrain.substrates.lossy_disk.inode import Inode
 
 _CACHE_TIMEOUT_S = 3600.0
 _HIDDEN_PREFIX = ".fuse_hidden"

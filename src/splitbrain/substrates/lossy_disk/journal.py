@@ -22,7 +22,7 @@ from collections import OrderedDict, deque
 from collections.abc import Callable, Mapping
 
 from splitbrain.substrates.lossy_disk.backing import Backing
-from splitbrain.substrates.lossy_disk.content import Change, ChangeKind, DirEntry, Inode
+from splitbrain.substrates.lossy_disk.inode import Change, ChangeKind, DirEntry, Inode
 
 _COMMIT_INTERVAL_NS = 5_000_000_000
 """The default of ext4's option ``commit``."""
@@ -71,7 +71,7 @@ class Journal:
         source: DirEntry | None = None,
         replaced: Inode | None = None,
     ) -> None:
-        """Add a change; see :class:`~splitbrain.substrates.lossy_disk.content.Change`."""
+        """Add a change; see :class:`~splitbrain.substrates.lossy_disk.inode.Change`."""
         self._last_number = number = self._last_number + 1
         self._changes.append(Change(number, self._now_ns, kind, inode, entry, source, replaced))
         inode.fsync_needs = number
