@@ -28,9 +28,8 @@ from collections.abc import Callable
 import msgspec
 
 from splitbrain.env.random import Random
-from splitbrain.substrates.lossy_disk.backing import Backing
 from splitbrain.substrates.lossy_disk.inode import PAGE, DirEntry, Inode
-from splitbrain.substrates.lossy_disk.journal import Journal
+from splitbrain.substrates.lossy_disk.journal import Backing, Journal
 
 _NAME_MAX = 255
 
