@@ -35,8 +35,7 @@ from typing import Literal
 
 import msgspec
 
-from splitbrain.substrates.lossy_disk.disk import LossyDisk, Lost
-from splitbrain.substrates.lossy_disk.faults import Faults, SyncCounts
+from splitbrain.substrates.lossy_disk.disk import Faults, LossyDisk, Lost, SyncCounts
 from splitbrain.substrates.tools.mounts import SOURCE
 
 _PR_SET_PDEATHSIG = 1

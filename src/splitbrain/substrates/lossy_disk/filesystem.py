@@ -24,8 +24,7 @@ from typing import Any, NamedTuple
 
 import mfusepy
 
-from splitbrain.substrates.lossy_disk.disk import LossyDisk
-from splitbrain.substrates.lossy_disk.faults import Faults
+from splitbrain.substrates.lossy_disk.disk import Faults, LossyDisk
 from splitbrain.substrates.lossy_disk.inode import Inode
 
 _CACHE_TIMEOUT_S = 3600.0
