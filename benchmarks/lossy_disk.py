@@ -20,7 +20,7 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
-from splitbrain.substrates.lossy_disk.mounted import MountedDisk, why_impossible
+from splitbrain.substrates.lossy_disk.client import MountedDisk, why_impossible
 
 RECORD = b"x" * 200
 BLOCK = bytes(1 << 20)

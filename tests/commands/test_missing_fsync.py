@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from splitbrain.substrates.lossy_disk.mounted import why_impossible
+from splitbrain.substrates.lossy_disk.client import why_impossible
 
 pytestmark = [
     pytest.mark.processes,

@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from splitbrain.substrates.lossy_disk.mounted import why_impossible
+from splitbrain.substrates.lossy_disk.client import why_impossible
 
 pytest.importorskip("redis", reason="pip install 'splitbrain[redis]'")
 

@@ -7,7 +7,7 @@ import contextlib
 import pytest
 
 from splitbrain.contracts.testbed import Node, Program, Testbed
-from splitbrain.substrates.lossy_disk.mounted import why_impossible
+from splitbrain.substrates.lossy_disk.client import why_impossible
 from tests.substrates.conftest import Case
 from tests.substrates.local.test_power import lose_power
 

@@ -105,7 +105,7 @@ def _docker_rows() -> list[Row]:
 
 def _local_rows() -> list[Row]:
     """How the processes of a node are paused and killed, and whether any program can lose power."""
-    from splitbrain.substrates.lossy_disk.mounted import why_impossible
+    from splitbrain.substrates.lossy_disk.client import why_impossible
 
     problem = why_impossible()
     words = problem or _LOSES_POWER

@@ -175,7 +175,7 @@ def _unmount_disks(label: str, acts: Mapping[int, Act], report: _ReportBuilder) 
     """End the processes that serve the run's file systems, and unmount these."""
     mounts = [a for a in acts.values() if a.fields.get("undo") == "unmount" and not a.undone]
     for act in mounts:
-        from splitbrain.substrates.lossy_disk.mounted import unmount_lazily
+        from splitbrain.substrates.lossy_disk.client import unmount_lazily
 
         path, result = str(act.fields["target"]), act.result or {}
         pid, start = int(result.get("pid", 0)), int(result.get("start", 0))

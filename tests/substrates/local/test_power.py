@@ -12,7 +12,7 @@ import pytest
 from splitbrain.contracts.testbed import Program, Testbed
 from splitbrain.history.op import NEMESIS, Op
 from splitbrain.substrates.heal import heal
-from splitbrain.substrates.lossy_disk.mounted import why_impossible
+from splitbrain.substrates.lossy_disk.client import why_impossible
 from tests.substrates.driven import Driven
 from tests.substrates.local.test_bare_programs import make_nemesis
 

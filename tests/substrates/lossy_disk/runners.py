@@ -14,9 +14,9 @@ import time
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 
+from splitbrain.substrates.lossy_disk.client import MountedDisk
 from splitbrain.substrates.lossy_disk.disk import LossyDisk, Lost
 from splitbrain.substrates.lossy_disk.inode import Inode
-from splitbrain.substrates.lossy_disk.mounted import MountedDisk
 from tests.substrates.lossy_disk.posix_oracle import Call, Tree, read_tree
 
 LIBC = ctypes.CDLL(None, use_errno=True)

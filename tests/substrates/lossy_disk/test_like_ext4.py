@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from splitbrain.substrates.lossy_disk.mounted import why_impossible
+from splitbrain.substrates.lossy_disk.client import why_impossible
 from tests.substrates.lossy_disk.posix_oracle import Call, Oracle, Tree, array, random_program
 from tests.substrates.lossy_disk.runners import Ext4, Mount, mounted
 from tests.substrates.lossy_disk.scenarios import SCENARIOS, TIMED_SCENARIOS

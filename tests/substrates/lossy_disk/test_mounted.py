@@ -17,8 +17,8 @@ from pathlib import Path
 import pytest
 
 from splitbrain.errors import HostError
+from splitbrain.substrates.lossy_disk.client import MountedDisk, why_impossible
 from splitbrain.substrates.lossy_disk.disk import Lost
-from splitbrain.substrates.lossy_disk.mounted import MountedDisk, why_impossible
 from splitbrain.substrates.tools import procfs
 
 problem = why_impossible()
@@ -156,7 +156,7 @@ def test_a_dead_file_system_blocks_nobody(tmp_path: Path) -> None:
 def test_the_mount_ends_with_the_tool(tmp_path: Path) -> None:
     tool = """if True:
         import asyncio, os, signal, sys
-        from splitbrain.substrates.lossy_disk.mounted import MountedDisk
+        from splitbrain.substrates.lossy_disk.client import MountedDisk
         async def main():
             disk = await MountedDisk.mount(*sys.argv[1:])
             print(disk.pid, disk.process_start, os.path.ismount(sys.argv[2]), flush=True)

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from splitbrain.substrates.lossy_disk.mounted import why_impossible
+from splitbrain.substrates.lossy_disk.client import why_impossible
 from tests.substrates.lossy_disk.posix_oracle import Oracle, random_program
 from tests.substrates.lossy_disk.runners import DirectCalls, mounted, on_disk
 from tests.substrates.lossy_disk.scenarios import (

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from splitbrain.substrates.lossy_disk.mounted import MountedDisk, why_impossible
+from splitbrain.substrates.lossy_disk.client import MountedDisk, why_impossible
 
 problem = why_impossible()
 pytestmark = [

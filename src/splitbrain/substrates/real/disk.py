@@ -23,8 +23,7 @@ from splitbrain.contracts.testbed import LostData, Program, RunInfo
 from splitbrain.errors import HostError
 
 if TYPE_CHECKING:
-    from splitbrain.substrates.lossy_disk.client import DiskClient
-    from splitbrain.substrates.lossy_disk.mounted import MountedDisk
+    from splitbrain.substrates.lossy_disk.client import DiskClient, MountedDisk
 
 
 def needs_disk(run: RunInfo, program: Program) -> bool:
@@ -101,7 +100,7 @@ class LocalDisk(NodeDisk):
         Raises:
             HostError: it cannot be mounted.
         """
-        from splitbrain.substrates.lossy_disk.mounted import MountedDisk
+        from splitbrain.substrates.lossy_disk.client import MountedDisk
 
         act = run.intend("mount-disk", data_dir, undo="unmount")
         synced = synced_directory(data_dir)

@@ -455,7 +455,7 @@ async def gather_all(awaitables: Iterable[Awaitable[T]]) -> list[T]:
 @functools.cache
 def _why_no_mounts() -> str | None:
     """Cached, because it starts a process."""
-    from splitbrain.substrates.lossy_disk.mounted import why_impossible
+    from splitbrain.substrates.lossy_disk.client import why_impossible
 
     return why_impossible()
 
