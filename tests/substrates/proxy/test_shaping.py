@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from splitbrain.env.random import Random
 from splitbrain.substrates.proxy.messages import Flow
-from splitbrain.substrates.proxy.shaping import END, RESET, Pipe, Wire
+from splitbrain.substrates.proxy.relay import END, RESET, Pipe, Wire
 
 
 def pipe(**flow: object) -> Pipe:
