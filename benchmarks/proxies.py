@@ -12,8 +12,8 @@ import time
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.testbed import NullJournal, RunInfo
 from splitbrain.env.random import Random
+from splitbrain.substrates.proxy import Flow, LinkSpec, LinkState
 from splitbrain.substrates.proxy.client import Proxies
-from splitbrain.substrates.proxy.messages import Flow, LinkSpec, LinkState
 
 MEGABYTES = 64
 TRIPS = 3000

@@ -17,7 +17,7 @@ from splitbrain.cluster.rpc.protobuf_fields import Names
 from splitbrain.cluster.rpc.server import Server
 from splitbrain.cluster.rpc.tikv_methods import METHODS
 from splitbrain.cluster.rpc.transport import PeerTransport
-from splitbrain.substrates.proxy.messages import LinkSpec, LinkState
+from splitbrain.substrates.proxy import LinkSpec, LinkState
 from splitbrain.substrates.proxy.relay import Link
 
 from .processes import Cluster, find_port

@@ -17,7 +17,7 @@ from splitbrain.cluster.rpc import tikv_service
 from splitbrain.cluster.rpc import tikvpb_pb2 as tikvpb
 from splitbrain.cluster.rpc.grpc_caller import GrpcCaller
 from splitbrain.cluster.rpc.tikv_service import service, stream
-from splitbrain.substrates.proxy.messages import LinkState
+from splitbrain.substrates.proxy import LinkState
 
 PATH = "/tikvpb.Tikv/BatchCommands"
 END: Any = vars(grpc.aio)["EOF"]

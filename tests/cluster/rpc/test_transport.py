@@ -17,7 +17,7 @@ from splitbrain.cluster.messages.region import Epoch
 from splitbrain.cluster.raft.types import Message, MessageKind
 from splitbrain.cluster.rpc import transport as transport_module
 from splitbrain.cluster.rpc.transport import MAGIC, Frame, Greeting, record
-from splitbrain.substrates.proxy.messages import Flow, LinkState
+from splitbrain.substrates.proxy import Flow, LinkState
 
 HELD = Flow(hold=True)
 

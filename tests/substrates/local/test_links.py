@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from splitbrain.contracts.fault import Shape
 from splitbrain.substrates.local.links import proxy_states
-from splitbrain.substrates.proxy.messages import Flow, LinkState
+from splitbrain.substrates.proxy import Flow, LinkState
 from splitbrain.substrates.real.links import CLIENT, LinkFault
 
 AB, BA, AC = ("a", "b"), ("b", "a"), ("a", "c")

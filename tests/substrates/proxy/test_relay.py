@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from splitbrain.substrates.proxy.messages import Flow, LinkSpec, LinkState
+from splitbrain.substrates.proxy import Flow, LinkSpec, LinkState
 from splitbrain.substrates.proxy.relay import BUFFER_BYTES_MAX, Link
 
 pytestmark = pytest.mark.processes

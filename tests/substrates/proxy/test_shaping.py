@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from splitbrain.env.random import Random
-from splitbrain.substrates.proxy.messages import Flow
+from splitbrain.substrates.proxy import Flow
 from splitbrain.substrates.proxy.relay import END, RESET, Pipe, Wire
 
 

@@ -31,8 +31,8 @@ from splitbrain.contracts.topology import distance_ms, jitter_ms, site_of
 from splitbrain.env.random import Random
 from splitbrain.errors import UnknownName, Unsupported
 from splitbrain.substrates.local.probes import BareProbes, probe_client, probe_link
+from splitbrain.substrates.proxy import Counts, Flow, LinkSpec, LinkState
 from splitbrain.substrates.proxy.client import Proxies
-from splitbrain.substrates.proxy.messages import Counts, Flow, LinkSpec, LinkState
 from splitbrain.substrates.real.links import (
     CLIENT,
     ECHO_BYTES_MIN,

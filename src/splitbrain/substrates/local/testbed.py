@@ -23,8 +23,8 @@ from splitbrain.substrates.local.links import (
     open_site_proxies,
     proxy_name,
 )
+from splitbrain.substrates.proxy import LinkSpec
 from splitbrain.substrates.proxy.client import Proxies
-from splitbrain.substrates.proxy.messages import LinkSpec
 from splitbrain.substrates.real.links import CLIENT, Link
 from splitbrain.substrates.real.node import LIMITS_NEED
 from splitbrain.substrates.real.process import ProcessHost, ProcessInstance

@@ -14,7 +14,7 @@ import sys
 import msgspec
 
 from splitbrain.env.real import reuse_large_blocks
-from splitbrain.substrates.proxy.messages import Reply, Request
+from splitbrain.substrates.proxy import Reply, Request
 from splitbrain.substrates.proxy.relay import Link
 
 

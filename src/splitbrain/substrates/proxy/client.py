@@ -11,7 +11,7 @@ import msgspec
 
 from splitbrain.contracts.testbed import RunInfo
 from splitbrain.errors import HarnessError, HostError
-from splitbrain.substrates.proxy.messages import Counts, LinkSpec, LinkState, Reply, Request
+from splitbrain.substrates.proxy import Counts, LinkSpec, LinkState, Reply, Request
 from splitbrain.substrates.tools.child import PipedProcess, describe_exit
 
 _TIMEOUT_S = 10.0

@@ -17,7 +17,7 @@ from collections import deque
 from collections.abc import Callable
 
 from splitbrain.env.random import Random, Stream
-from splitbrain.substrates.proxy.messages import Counts, Flow, LinkSpec, LinkState
+from splitbrain.substrates.proxy import Counts, Flow, LinkSpec, LinkState
 
 _CHUNK_S = 0.02
 _CHUNK_BYTES_MIN = 256
