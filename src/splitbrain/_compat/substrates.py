@@ -14,8 +14,7 @@ from splitbrain.substrates.addresses import PORT
 from splitbrain.substrates.docker.options import DockerOptions
 from splitbrain.substrates.local.testbed import LocalOptions
 from splitbrain.substrates.sim.knobs import KnobOptions
-from splitbrain.substrates.ssh.hosts import Entry
-from splitbrain.substrates.ssh.options import SshOptions
+from splitbrain.substrates.ssh.hosts import Entry, SshOptions
 
 KNOBS = {name: declared.words for name, declared in KnobOptions.declarations().items()}
 

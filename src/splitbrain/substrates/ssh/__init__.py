@@ -3,7 +3,7 @@
 Besides the nodes, two programs run there: ``remote/supervisor`` and the agent for link faults.
 """
 
-from splitbrain.substrates.ssh.options import SshOptions
+from splitbrain.substrates.ssh.hosts import SshOptions
 from splitbrain.substrates.ssh.substrate import SshSubstrate
 
 SUBSTRATES = {"ssh": SshSubstrate}

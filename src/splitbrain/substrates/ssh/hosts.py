@@ -1,4 +1,4 @@
-"""The hosts of a test, and how to log in to them: pure parsing.
+"""The hosts of a test, how to log in to them, and the options of ``--on ssh``.
 
 A hosts file has one host in each line.  By listing a host there the user confirms that it may be used::
 
@@ -25,8 +25,11 @@ from collections.abc import Iterable, Sequence
 
 import msgspec
 
+from splitbrain.contracts.option import option
+from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import MalformedFile, RequestError
 from splitbrain.history.text import read_text
+from splitbrain.substrates.packets.testbed import PortOptions
 
 _DESTINATION = re.compile(
     r"(?:(?P<user>[^@\s:]+)@)?(?P<host>[A-Za-z0-9._-]+)(?::(?P<port>\d{1,5}))?"
@@ -223,3 +226,46 @@ def _read(file: str) -> tuple[Entry, ...]:
     if not entries:
         raise RequestError(f"--hosts {file}: it lists no host; {_SYNTAX}, one on each line")
     return tuple(entries)
+
+
+class SshOptions(PortOptions, owner="ssh"):
+    hosts: str = option(
+        "",
+        "The hosts, in the form that --node and --hosts produce: 'n1=user@host own=yes; n2=...'.",
+    )
+    remote_dir: str = option(
+        "",
+        "Directory on the hosts in which the run's directory is created.  The default is /tmp.",
+    )
+
+    def validate(self, spec: TestSpec) -> None:
+        self.hosts_of(spec.nodes)
+        remote_dir = self.remote_dir
+        if remote_dir and not (remote_dir.startswith("/") and 1 < len(remote_dir) <= 60):
+            raise RequestError(
+                f"option remote-dir={remote_dir!r}: choose an absolute path of at most 60 bytes, "
+                "because paths of unix sockets must be short"
+            )
+        if self.port == 0:
+            raise RequestError("option port=0: choose one from 1 to 65535")
+
+    def hosts_of(self, nodes: Sequence[str]) -> tuple[Entry, ...]:
+        """The host of each node.
+
+        Raises:
+            RequestError: a host is missing or malformed, or the user has not confirmed owning it.
+        """
+        if not self.hosts.strip():
+            raise RequestError(
+                "--on ssh needs hosts: name each with --node HOST, or list them in a file for "
+                "--hosts FILE"
+            )
+        hosts = split_hosts(self.hosts)
+        refuse_unowned(hosts)
+        by_name = {entry.name: entry for entry in hosts}
+        if missing := [name for name in nodes if name not in by_name]:
+            raise RequestError(
+                f"option hosts has no host for the node {missing[0]}: it names "
+                f"{', '.join(by_name)}, and the test has {', '.join(nodes)}"
+            )
+        return tuple(by_name[name] for name in nodes)

@@ -14,8 +14,7 @@ from splitbrain.contracts.testbed import RunInfo
 from splitbrain.errors import HostError
 from splitbrain.substrates.real.node import LIMITS_NEED
 from splitbrain.substrates.real.testbed import RealSubstrate, RealTestbed
-from splitbrain.substrates.ssh.hosts import Entry
-from splitbrain.substrates.ssh.options import SshOptions
+from splitbrain.substrates.ssh.hosts import Entry, SshOptions
 
 if TYPE_CHECKING:
     from splitbrain.substrates.ssh.access import Limitations

@@ -10,9 +10,8 @@ from splitbrain.substrates.addresses import PORT
 from splitbrain.substrates.packets.testbed import PacketTestbed
 from splitbrain.substrates.real.testbed import gather_all
 from splitbrain.substrates.ssh.host import SshHost
-from splitbrain.substrates.ssh.hosts import Entry
+from splitbrain.substrates.ssh.hosts import Entry, SshOptions
 from splitbrain.substrates.ssh.install import Installer
-from splitbrain.substrates.ssh.options import SshOptions
 
 
 class SshTestbed(PacketTestbed[SshHost]):
