@@ -26,28 +26,110 @@ import msgspec
 from splitbrain.contracts.testbed import ExecResult, Program, RunInfo
 from splitbrain.errors import HostError, NotInstalled
 from splitbrain.substrates.addresses import further_ports
+from splitbrain.substrates.lossy_disk.client import LINE_BYTES_MAX, DiskClient, why_failed
 from splitbrain.substrates.package_tree import unpack_tar
 from splitbrain.substrates.packets.client import Agent
 from splitbrain.substrates.packets.testbed import PacketHost
-from splitbrain.substrates.real.disk import needs_disk
+from splitbrain.substrates.real.disk import NodeDisk, needs_disk, synced_directory
 from splitbrain.substrates.real.node import Instance, Paths, ProcessState
 from splitbrain.substrates.real.testbed import RunFiles
 from splitbrain.substrates.ssh.access import Access
 from splitbrain.substrates.ssh.connection import (
+    ChannelStream,
     Shells,
     command_result,
     command_script,
     login_of,
 )
-from splitbrain.substrates.ssh.disk import HostDisk
 from splitbrain.substrates.ssh.hosts import Entry
 from splitbrain.substrates.ssh.install import Installer
 from splitbrain.substrates.ssh.supervisor import Supervisor, append
+from splitbrain.substrates.tools.mounts import SERVED_MOUNT
 from splitbrain.substrates.tools.requests import Refused
+
+_MOUNT_S = 30.0
+_POLL_S = 0.1
+_FIND_S = 60.0
+
 
 _COMMANDS = 3
 _AGENT_END_S = 3.0
 _END_S = 10.0
+
+
+class HostDisk(NodeDisk):
+    """A disk that is mounted on a host.
+
+    Its process has the run's label, so cleaning up the host ends and unmounts it.  If the tool dies, it
+    ends with its parent, the SSH session.  The program of such a node opens no control socket, so the disk
+    uses the path of that socket.
+    """
+
+    def __init__(self, access: Access, synced: str, disk: DiskClient) -> None:
+        super().__init__(disk)
+        self._access = access
+        self._synced = synced
+
+    @classmethod
+    async def mount(cls, access: Access, paths: Paths, label: str) -> HostDisk:
+        """Mount the node's data directory there; splitbrain must be installed.
+
+        Args:
+            access: the connection to the host.
+            paths: the node's paths; connections to ``control_file`` must be forwarded to
+                ``control_path``.
+            label: the run's label.
+
+        Raises:
+            HostError: it cannot be mounted.
+        """
+        data, synced = paths.data_dir, synced_directory(paths.data_dir)
+        script = (
+            f"mv {shlex.quote(data)} {shlex.quote(synced)} && mkdir -m 700 {shlex.quote(data)}"
+        )
+        result = await access.shells.run(script)
+        if result.code:
+            raise HostError(
+                f"host {access.destination}: {result.err.decode(errors='replace').strip()}"
+            )
+        argv = [
+            *("env", f"SPLITBRAIN_RUN={label}", f"{SERVED_MOUNT}={data}", paths.python, "-m"),
+            *("splitbrain.substrates.lossy_disk", synced, data, paths.control_path),
+        ]
+        session = await access.connection.session(f"exec {shlex.join(argv)}")
+        try:
+            async with asyncio.timeout(_MOUNT_S):
+                disk = await _connect_to_disk(access.destination, session, paths.control_file)
+        except TimeoutError:
+            raise HostError(
+                f"host {access.destination}: {data} cannot be mounted in time"
+            ) from None
+        return cls(access, synced, disk)
+
+    async def _has_data(self) -> bool:
+        script = f"find {shlex.quote(self._synced)} -type f -size +0c | head -n 1"
+        return bool((await self._access.shells.run(script, timeout_s=_FIND_S)).out)
+
+    async def close(self, *, keep: bool) -> None:
+        """Close only the connection: data to keep were copied, and cleaning up the host unmounts it."""
+        self._disk.disconnect()
+
+
+async def _connect_to_disk(destination: str, session: ChannelStream, socket: str) -> DiskClient:
+    """Wait until the process answers, which it does once it has mounted the directory."""
+    while not await session.wait_closed(_POLL_S):
+        reader, writer = await asyncio.open_unix_connection(socket, limit=LINE_BYTES_MAX)
+        disk = DiskClient(
+            f"host {destination}: the file system of the node's data", reader, writer
+        )
+        try:
+            await disk.sync_counts()
+        except HostError:  # nothing listens yet
+            disk.disconnect()
+        else:
+            return disk
+    why = why_failed((await session.errors.read()).decode(errors="replace"))
+    raise HostError(f"host {destination}: the node's data cannot be mounted: {why}")
 
 
 class _RemoteInstance(Instance):
