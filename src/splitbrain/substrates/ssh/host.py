@@ -1,4 +1,4 @@
-"""A node on its own host.
+"""The testbed of ``ssh``, in which each node runs on its own host.
 
 The run's directory on the host has mode 0700 and is removed at the end::
 
@@ -25,14 +25,14 @@ import msgspec
 
 from splitbrain.contracts.testbed import ExecResult, Program, RunInfo
 from splitbrain.errors import HostError, NotInstalled
-from splitbrain.substrates.addresses import further_ports
+from splitbrain.substrates.addresses import PORT, further_ports
 from splitbrain.substrates.lossy_disk.client import LINE_BYTES_MAX, DiskClient, why_failed
 from splitbrain.substrates.package_tree import unpack_tar
 from splitbrain.substrates.packets.client import Agent
-from splitbrain.substrates.packets.testbed import PacketHost
+from splitbrain.substrates.packets.testbed import PacketHost, PacketTestbed
 from splitbrain.substrates.real.disk import NodeDisk, needs_disk, synced_directory
 from splitbrain.substrates.real.node import Instance, Paths, ProcessState
-from splitbrain.substrates.real.testbed import RunFiles
+from splitbrain.substrates.real.testbed import RunFiles, gather_all
 from splitbrain.substrates.ssh.access import Access
 from splitbrain.substrates.ssh.connection import (
     ChannelStream,
@@ -41,7 +41,7 @@ from splitbrain.substrates.ssh.connection import (
     command_script,
     login_of,
 )
-from splitbrain.substrates.ssh.hosts import Entry
+from splitbrain.substrates.ssh.hosts import Entry, SshOptions
 from splitbrain.substrates.ssh.install import Installer
 from splitbrain.substrates.ssh.supervisor import Supervisor, append
 from splitbrain.substrates.tools.mounts import SERVED_MOUNT
@@ -482,3 +482,85 @@ class SshHost(PacketHost):
     async def close(self) -> None:
         await self._commands.close()
         await self.access.close()
+
+
+class SshTestbed(PacketTestbed[SshHost]):
+    """See ``contracts.testbed.Testbed``."""
+
+    def __init__(self, run: RunInfo, options: SshOptions) -> None:
+        super().__init__(run, keep_data=options.keep_data)
+        self._options = options
+        self._hosts: list[SshHost] = []
+
+    async def _open(self) -> None:
+        """Connect to all hosts, claim them, and make the links between them."""
+        installer = Installer()
+
+        async def connect(entry: Entry) -> None:
+            self._hosts.append(
+                await SshHost.open(
+                    entry,
+                    installer=installer,
+                    run=self.run,
+                    parent=self._options.remote_dir,
+                    port=self._options.port or PORT,
+                    files=self.files,
+                )
+            )
+
+        entries = self._options.hosts_of(self.run.spec.nodes)
+        await gather_all(connect(entry) for entry in entries)
+        self._hosts.sort(key=lambda host: entries.index(host.entry))
+        addresses = [host.ip for host in self._hosts]
+        for host in self._hosts:
+            if not host.ip or addresses.count(host.ip) > 1:
+                what = f"the address {host.ip} of another node" if host.ip else "no IPv4"
+                raise HostError(
+                    f"host {host.entry.destination} has {what}: link faults go by address; set "
+                    "address=IP in the hosts file to the address at which the others reach it"
+                )
+        for host in self._hosts:
+            self.add(host)
+        await gather_all(host.claim(self.files.log("agents")) for host in self._hosts)
+        await gather_all(host.check_programs(self.run.needs) for host in self._hosts)
+        facts = {host.name: host.access.facts for host in self._hosts}
+        self.make_net(
+            {name: host_facts.client for name, host_facts in facts.items()},
+            # Hosts with the same boot id, such as containers, share a clock.
+            same_clock=len({host_facts.boot for host_facts in facts.values()}) == 1,
+            exempt_ports=sorted({host_facts.ssh_port for host_facts in facts.values()}),
+        )
+        await asyncio.gather(
+            *(self.net.set_up_agent(it.name) for it in self._hosts if it.agent)
+        )
+        self._report_clocks()
+        self.start_event_reader()
+
+    def _report_clocks(self) -> None:
+        """Write an event for each host: the difference between its monotonic clock and ours."""
+        for host in self._hosts:
+            self.run.events(
+                {
+                    "kind": "host-clock",
+                    "time_ns": self.time_ns(),
+                    "node": host.name,
+                    "ahead_ns": host.supervisor.ahead_ns,
+                    "doubt_ns": host.supervisor.clock_error_ns,
+                }
+            )
+
+    async def _clean_hosts(self) -> None:
+        try:
+            if self._options.keep_data:
+                await gather_all(
+                    host.fetch_data(self.files.data(host.name)) for host in self._hosts
+                )
+            if self._event_task is not None:
+                # How much the difference has changed shows how precise the times are.
+                await gather_all(host.supervisor.compare_clocks() for host in self._hosts)
+                self._report_clocks()
+        finally:
+            await gather_all(host.clean_up() for host in self._hosts)
+
+    async def _disconnect(self) -> None:
+        await gather_all(host.close() for host in self._hosts)
