@@ -76,7 +76,7 @@ class SshSubstrate(RealSubstrate):
         options = SshOptions.from_spec(run.spec)
         if not _has_paramiko():
             raise HostError(f"--on ssh needs {_PARAMIKO_NEED}")
-        from splitbrain.substrates.ssh.host import SshTestbed
+        from splitbrain.substrates.ssh.testbed import SshTestbed
 
         return SshTestbed(run, options)
 
