@@ -24,7 +24,7 @@ from splitbrain.checkers.transactions.evidence import Footprint
 from splitbrain.contracts.testbed import Links
 from splitbrain.contracts.workload import TxnOptions
 from splitbrain.errors import Definite, Undetermined
-from splitbrain.substrates.tools.programs import find_program
+from splitbrain.substrates.tools.procfs import find_program
 from splitbrain.systems.mysql.endpoints import Server
 from splitbrain.systems.mysql.launch import JOIN, USER, command
 from splitbrain.systems.mysql.replication import GALERA_PORTS as PORTS

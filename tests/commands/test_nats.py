@@ -9,7 +9,7 @@ import pytest
 
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import NotInstalled
-from splitbrain.substrates.tools.programs import find_program
+from splitbrain.substrates.tools.procfs import find_program
 from splitbrain.systems import nats
 
 needs_nats = pytest.mark.skipif(

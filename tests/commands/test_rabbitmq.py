@@ -20,7 +20,7 @@ import pytest
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.testbed import ExecResult, Links
 from splitbrain.errors import Definite, HostError, Undetermined
-from splitbrain.substrates.tools.programs import find_program
+from splitbrain.substrates.tools.procfs import find_program
 
 aiormq = pytest.importorskip("aiormq", reason="pip install 'splitbrain[rabbitmq]'")
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from splitbrain.substrates.tools.programs import find_program
+from splitbrain.substrates.tools.procfs import find_program
 
 DRILLS = Path(__file__).resolve().parents[2] / "drills"
 MISSING = find_program("/usr/share/zookeeper/bin/zkServer.sh") is None

@@ -6,7 +6,7 @@ import contextlib
 import socket
 import subprocess
 
-from splitbrain.substrates.tools.programs import find_program
+from splitbrain.substrates.tools.procfs import find_program
 
 ETCD = find_program("etcd")
 MISSING = "etcd is not installed: apt install etcd-server"

@@ -45,7 +45,7 @@ from splitbrain.substrates.packets.testbed import (
 from splitbrain.substrates.real.node import LIMITS_NEED
 from splitbrain.substrates.real.process import ProcessHost
 from splitbrain.substrates.real.testbed import RealOptions, RealSubstrate, gather_all
-from splitbrain.substrates.tools.programs import find_program
+from splitbrain.substrates.tools.procfs import find_program
 
 _REQUIRED_PROGRAMS: Mapping[str, str] = {
     "ip": "iproute2",

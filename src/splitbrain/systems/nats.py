@@ -18,7 +18,7 @@ from splitbrain.contracts.testbed import Links, Node, Program
 from splitbrain.contracts.workload import Taken
 from splitbrain.errors import Definite, NotInstalled, Undetermined
 from splitbrain.substrates.addresses import split_address
-from splitbrain.substrates.tools.programs import find_program
+from splitbrain.substrates.tools.procfs import find_program
 from splitbrain.systems.existing_system import may_have_failed
 from splitbrain.systems.program import ON_THIS_MACHINE, ProgramSystem, outcome
 from splitbrain.systems.sessions import decoded, encoded

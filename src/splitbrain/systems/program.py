@@ -74,7 +74,7 @@ from splitbrain.errors import (
     whose,
 )
 from splitbrain.substrates.addresses import split_address
-from splitbrain.substrates.tools.programs import find_program
+from splitbrain.substrates.tools.procfs import find_program
 
 T = TypeVar("T")
 

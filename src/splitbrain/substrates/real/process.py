@@ -22,7 +22,7 @@ from splitbrain.substrates.tools.cgroups import writable_cgroups as cgroup_place
 from splitbrain.substrates.tools.child import Child, spawn
 from splitbrain.substrates.tools.keeper import KEEPER_CGROUP
 from splitbrain.substrates.tools.process_tree import ProcessTree, command
-from splitbrain.substrates.tools.programs import search_path
+from splitbrain.substrates.tools.procfs import search_path
 
 _END_S = 5.0
 

@@ -1,4 +1,4 @@
-"""Processes in Linux's ``/proc``: their identity, state and labels.
+"""The processes of this machine, as Linux's ``/proc`` shows them, and its installed programs.
 
 A pid alone does not identify a process, because it is used again after its end.  The pid *and* the
 start time (field 22 of ``/proc/PID/stat``, in clock ticks since boot) do, until the next boot.  So
@@ -19,13 +19,19 @@ from __future__ import annotations
 
 import contextlib
 import os
+import shutil
 import signal
 from collections.abc import Iterator
+from glob import glob
 from pathlib import Path
 from typing import NamedTuple
 
 LABEL = "SPLITBRAIN_RUN"
 """The environment variable with the run's label, set for every process of a run."""
+
+
+_SYSTEM_DIRECTORIES = "/usr/local/sbin:/usr/sbin:/sbin"
+"""Many servers are there, but these directories are seldom in a user's PATH."""
 
 
 class Process(NamedTuple):
@@ -128,3 +134,14 @@ def send_signal(pid: int, start: int, signum: signal.Signals) -> bool:
     finally:
         os.close(pidfd)
     return True
+
+
+def search_path() -> str:
+    """The PATH, followed by the system's own directories."""
+    return f"{os.environ.get('PATH', os.defpath)}:{_SYSTEM_DIRECTORIES}"
+
+
+def find_program(name: str) -> str | None:
+    """The path of a program; Debian keeps several versions of a server in other directories, too."""
+    versions = os.pathsep.join(sorted(glob("/usr/lib/*/*/bin"), reverse=True))
+    return shutil.which(name, path=f"{search_path()}{os.pathsep}{versions}")

@@ -22,7 +22,7 @@ from splitbrain.env import Pacer
 from splitbrain.env.random import Random
 from splitbrain.errors import RequestError, Unsupported
 from splitbrain.substrates.addresses import split_address
-from splitbrain.substrates.tools.programs import find_program
+from splitbrain.substrates.tools.procfs import find_program
 from splitbrain.systems.endpoints import has_endpoints
 from splitbrain.systems.existing_system import (
     READ_FROM,

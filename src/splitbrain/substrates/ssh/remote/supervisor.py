@@ -51,7 +51,7 @@ from splitbrain.substrates.tools.cgroups import writable_cgroups
 from splitbrain.substrates.tools.keeper import KEEPER_CGROUP
 from splitbrain.substrates.tools.mounts import SERVED_MOUNT, unmount_below, why_impossible
 from splitbrain.substrates.tools.process_tree import ProcessTree, command, keepers
-from splitbrain.substrates.tools.programs import find_program, search_path
+from splitbrain.substrates.tools.procfs import find_program, search_path
 
 Request = Mapping[str, Any]
 
