@@ -29,7 +29,7 @@ SUPERVISOR = (
     "substrates/ssh/remote/supervisor.py",
     *(
         f"substrates/tools/{name}.py"
-        for name in ("cgroups", "keeper", "mounts", "process_tree", "procfs", "programs")
+        for name in ("cgroups", "keeper", "mounts", "process_tree", "procfs")
     ),
 )
 """The supervisor of a host; it needs only the standard library."""
