@@ -27,8 +27,7 @@ from typing import Any
 from splitbrain.contracts.fault import Fault, Shape
 from splitbrain.contracts.testbed import RunInfo
 from splitbrain.errors import HostError
-from splitbrain.substrates.tools.child import PipedProcess, describe_exit
-from splitbrain.substrates.tools.requests import RpcClient
+from splitbrain.substrates.tools.child import PipedProcess, RpcClient, describe_exit
 
 _CLOSE_S = 5.0
 

@@ -23,7 +23,7 @@ import msgspec
 
 from splitbrain.errors import HostError
 from splitbrain.substrates.ssh.connection import ChannelStream
-from splitbrain.substrates.tools.requests import RpcClient
+from splitbrain.substrates.tools.child import RpcClient
 
 _CLOCK_READINGS = 7
 

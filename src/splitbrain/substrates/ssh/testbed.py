@@ -44,8 +44,8 @@ from splitbrain.substrates.ssh.connection import (
 from splitbrain.substrates.ssh.hosts import Entry, SshOptions
 from splitbrain.substrates.ssh.install import Installer
 from splitbrain.substrates.ssh.supervisor import Supervisor, append
+from splitbrain.substrates.tools.child import Refused
 from splitbrain.substrates.tools.mounts import SERVED_MOUNT
-from splitbrain.substrates.tools.requests import Refused
 
 _MOUNT_S = 30.0
 _POLL_S = 0.1
