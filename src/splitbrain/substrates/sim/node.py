@@ -35,10 +35,9 @@ from splitbrain.env.places import Visits
 from splitbrain.env.random import Random
 from splitbrain.env.skewed_clock import SkewedClock
 from splitbrain.errors import NodeFailed, NodeHalted, Unsupported
-from splitbrain.substrates.sim.caller import Call
 from splitbrain.substrates.sim.disk import SimDisk
 from splitbrain.substrates.sim.loop import SimLoop
-from splitbrain.substrates.sim.network import Endpoint, Envelope, Link, SimNet
+from splitbrain.substrates.sim.network import Call, Endpoint, Envelope, Link, SimNet
 
 LIMITS_NEED = "a simulated node has no processor and no memory of its own; use --on docker"
 

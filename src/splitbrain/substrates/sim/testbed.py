@@ -26,7 +26,6 @@ from splitbrain.contracts.topology import distance_ms, jitter_ms
 from splitbrain.env import Env, Shell
 from splitbrain.env.places import watch
 from splitbrain.errors import Definite, HarnessError, Undetermined, error_with_origin
-from splitbrain.substrates.sim.caller import SimCaller
 from splitbrain.substrates.sim.disk import SimDisk
 from splitbrain.substrates.sim.knobs import (
     Knobs,
@@ -35,7 +34,7 @@ from splitbrain.substrates.sim.knobs import (
     permanent_shape,
 )
 from splitbrain.substrates.sim.loop import SimLoop
-from splitbrain.substrates.sim.network import SimNet
+from splitbrain.substrates.sim.network import SimCaller, SimNet
 from splitbrain.substrates.sim.node import LIMITS_NEED, Logbook, SimClock, SimNode
 
 T = TypeVar("T")
