@@ -210,7 +210,7 @@ def measure(name: str) -> Mapping[str, float]:
         from splitbrain.substrates.docker import image
 
         with contextlib.closing(image.connect()) as client:
-            image.ensure(client)  # the build is no part of a start
+            image.ensure_image(client)  # the build is no part of a start
     with tempfile.TemporaryDirectory() as directory:
         told = dict(substrate.run(lambda: cluster(substrate, directory)))
         if name != "sim":

@@ -78,7 +78,7 @@ def pytest_collection_finish(session: pytest.Session) -> None:
     from splitbrain.substrates.docker import image
 
     with contextlib.suppress(SplitbrainError), contextlib.closing(image.connect()) as client:
-        image.ensure(client)
+        image.ensure_image(client)
 
 
 def pytest_sessionfinish(session: pytest.Session) -> None:

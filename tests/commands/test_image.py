@@ -11,7 +11,7 @@ from click.testing import Result
 
 import splitbrain
 from splitbrain.errors import HostError
-from splitbrain.substrates.docker.image import connect, ensure
+from splitbrain.substrates.docker.image import connect, ensure_image
 
 Invoke = Callable[..., Result]
 
@@ -29,7 +29,7 @@ def built() -> str:
     except HostError as error:
         pytest.skip(str(error))
     try:
-        return ensure(client).id
+        return ensure_image(client).id
     except HostError as error:
         if "debootstrap" in str(error) and "or pass --base" in str(error):
             pytest.skip(str(error))

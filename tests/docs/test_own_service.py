@@ -156,7 +156,7 @@ def compose(tmp_path: Path) -> Iterator[Compose]:
         pytest.skip("docker-compose is not installed: apt-get install docker-compose")
     try:
         with contextlib.closing(image.connect()) as client:
-            base = image.ensure(client).tag  # whatever it is built on, it has python3
+            base = image.ensure_image(client).tag  # whatever it is built on, it has python3
     except SplitbrainError as error:
         pytest.skip(f"docker: {error}")
     if lacking := DockerSubstrate().missing.get(Fault.PARTITION):

@@ -105,7 +105,7 @@ def missing_reason(substrate: str) -> str:
 
         try:
             with contextlib.closing(image.connect()) as client:
-                image.ensure(client)
+                image.ensure_image(client)
         except SplitbrainError as error:
             return str(error)
     missing: str = CATALOG.substrates[substrate]().missing.get(Fault.PARTITION, "")

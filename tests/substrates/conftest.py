@@ -152,7 +152,7 @@ def no_containers() -> str:
 
     try:
         with contextlib.closing(image.connect()) as client:
-            image.ensure(client)
+            image.ensure_image(client)
     except SplitbrainError as error:
         return str(error)
     return DockerSubstrate().missing.get(Fault.PARTITION, "")

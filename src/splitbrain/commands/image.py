@@ -49,14 +49,16 @@ def build(
     as_json: bool,
 ) -> None:
     """Build the image from this splitbrain, unless it is up to date."""
-    from splitbrain.substrates.docker.image import build_image
+    from splitbrain.substrates.docker.image import timed_build
+    from splitbrain.substrates.wheels import NODES
+    from splitbrain.systems.minitikv.kubernetes.image import OPERATOR_VARIANT
 
-    result = build_image(
+    result = timed_build(
         base=base,
         tag=tag,
         packages=[name.strip() for name in packages.split(",") if name.strip()],
         no_cache=no_cache,
-        operator=operator,
+        variant=OPERATOR_VARIANT if operator else NODES,
         report=None if as_json else _print_step,
     )
     if as_json:

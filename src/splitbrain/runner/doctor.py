@@ -84,7 +84,7 @@ def _substrate_rows(name: str, catalog: Catalog) -> list[Row]:
 
 def _docker_rows() -> list[Row]:
     """The engine, and the image of nodes in it."""
-    from splitbrain.substrates.docker.image import connect, default_tag, engine_errors, find
+    from splitbrain.substrates.docker.image import connect, engine_errors, find, image_tag
     from splitbrain.substrates.docker.substrate import DockerSubstrate
 
     no_power = DockerSubstrate().why_no_mounts(TestSpec(workload="register"))
@@ -98,7 +98,7 @@ def _docker_rows() -> list[Row]:
     if image is not None and image.current:
         words = f"{image.tag}, {image.size_bytes / 1e6:.0f} MB, on {image.base}"
         return [*rows, ("docker: image", "yes", words)]
-    state = f"{default_tag()} is {'stale' if image is not None else 'not there'}"
+    state = f"{image_tag()} is {'stale' if image is not None else 'not there'}"
     remedy = "the next run builds it, as does: splitbrain image build"
     return [*rows, ("docker: image", "no", f"{state}; {remedy}")]
 

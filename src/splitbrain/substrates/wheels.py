@@ -1,9 +1,8 @@
 """Wheels of the code that nodes run where splitbrain is not installed: in containers and on hosts.
 
-A node of minitikv needs ``cluster``, ``env`` and ``errors``, and four of splitbrain's dependencies;
-the agent beside it, ``substrates.agent``, needs none.  Nothing else is included, so the wheels are
-small.  Images and archives are identified by the digest of all this, so they become *stale* only when
-this code changes.
+A wheel has only the files that ``package_tree`` lists for it, and requires only the dependencies of
+those files, so it is small.  Images and archives are identified by the digest of its content, so they
+become *stale* only when that code changes.
 
 The wheel of splitbrain is packed from its own files (``package_tree``), without a build tool and
 without a network.
@@ -33,9 +32,26 @@ import msgspec
 
 import splitbrain
 from splitbrain.errors import HostError
-from splitbrain.substrates.package_tree import NODE, OPERATOR, package_files, zip_archive
+from splitbrain.substrates.package_tree import NODE, package_files, zip_archive
 
 _NODE_PACKAGES = frozenset({"grpcio", "msgspec", "protobuf", "sortedcontainers"})
+
+
+class Variant(msgspec.Struct, frozen=True):
+    """A selection of splitbrain's code.
+
+    Attributes:
+        name: part of the name of its image.
+        files: patterns for ``package_files``.
+        extra: the extra of splitbrain whose dependencies it needs, in addition to those of nodes.
+    """
+
+    name: str
+    files: tuple[str, ...]
+    extra: str = ""
+
+
+NODES = Variant("node", NODE)
 
 
 class Source(msgspec.Struct, frozen=True, kw_only=True):
@@ -65,35 +81,24 @@ class Source(msgspec.Struct, frozen=True, kw_only=True):
         return whole.hexdigest()
 
 
-def read_source() -> Source:
+def read_source(variant: Variant = NODES) -> Source:
     """Read the code that nodes would run now; takes about 10 ms.
 
     Raises:
         HostError: splitbrain is not installed.
     """
+    distribution = _distribution()
+    requires = [
+        line for line in _requirements_of(distribution) if _package_name(line) in _NODE_PACKAGES
+    ]
+    of_extra = re.compile(rf"(.+?)\s*;\s*extra\s*==\s*[\"']{variant.extra}[\"']")
+    requires += [
+        match[1] for match in map(of_extra.fullmatch, distribution.requires or ()) if match
+    ]
     return Source(
         version=splitbrain.__version__,
-        requires=tuple(
-            line
-            for line in _requirements_of(_distribution())
-            if _package_name(line) in _NODE_PACKAGES
-        ),
-        files=package_files(NODE),
-    )
-
-
-def read_operator_source() -> Source:
-    """``read_source``, with the operator for Kubernetes and the dependencies of that extra.
-
-    Raises:
-        HostError: splitbrain is not installed.
-    """
-    node = read_source()
-    extra = re.compile(r"(.+?)\s*;\s*extra\s*==\s*[\"']kubernetes[\"']")
-    matches = (extra.fullmatch(line) for line in _distribution().requires or ())
-    operator_requires = tuple(match[1] for match in matches if match)
-    return msgspec.structs.replace(
-        node, requires=(*node.requires, *operator_requires), files=package_files(OPERATOR)
+        requires=tuple(requires),
+        files=package_files(variant.files),
     )
 
 

@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from splitbrain.substrates.docker.image import connect, default_tag
+from splitbrain.substrates.docker.image import connect, image_tag
 from tests.commands.conftest import Tool, wait_for
 from tests.substrates.conftest import no_containers
 
@@ -72,7 +72,7 @@ class Bystander:
         self.network = client.networks.create(f"{name}-net", labels=labels)
         self.volume = client.volumes.create(f"{name}-volume", labels=labels)
         self.container = client.containers.create(
-            default_tag(),
+            image_tag(),
             ["sleep", "600"],
             name=f"{name}-splitbrain-n1",
             hostname="n1",

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from splitbrain.substrates.docker.image import default_tag
+from splitbrain.substrates.docker.image import image_tag
 
 OWN_SERVICE = Path(__file__).resolve().parents[3] / "examples" / "own_service"
 NODES = ("n1", "n2", "n3")
@@ -64,7 +64,7 @@ class Project:
         }
         endpoint = api.create_endpoint_config(aliases=[node])
         created = api.create_container(
-            default_tag(),
+            image_tag(),
             [*command.split(), "--name", node, "--peers", peers],
             name=f"{self.name}_{node}_1",
             labels=labels,

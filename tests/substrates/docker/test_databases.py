@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from splitbrain.errors import RequestError
-from splitbrain.substrates.docker.image import default_tag, ensure, find
+from splitbrain.substrates.docker.image import ensure_image, find, image_tag
 
 from .conftest import DockerTool
 
@@ -17,13 +17,13 @@ from .conftest import DockerTool
 @pytest.mark.parametrize("name", ["a;reboot", "-o", "A", "a b", ""])
 def test_only_names_of_packages_reach_the_builder(name: str) -> None:
     with pytest.raises(RequestError, match="not the name of a Debian package"):
-        default_tag([name])
+        image_tag([name])
 
 
 @pytest.fixture(scope="module")
 def etcd_image(client: Any) -> Any:
     """Made by the first run."""
-    return ensure(client, packages=["etcd-server"])
+    return ensure_image(client, packages=["etcd-server"])
 
 
 @pytest.mark.docker
@@ -54,5 +54,5 @@ def test_a_cluster_is_valid_though_a_member_is_cut_off(
 @pytest.mark.timeout(1200)
 def test_one_image_serves_all_whose_packages_it_has(client: Any, etcd_image: Any) -> None:
     assert "etcd-server" in etcd_image.packages
-    assert ensure(client, packages=["etcd-server"], on_step=pytest.fail) == etcd_image
+    assert ensure_image(client, packages=["etcd-server"], on_step=pytest.fail) == etcd_image
     assert find(client, tag=etcd_image.tag) == etcd_image

@@ -63,7 +63,7 @@ def tag(client: Any) -> Iterator[str]:
 def built(client: Any) -> image.ImageInfo:
     """The image that all tests share; built if it is not there."""
     try:
-        return image.ensure(client)
+        return image.ensure_image(client)
     except HostError as error:
         if "debootstrap" in str(error) and "or pass --base" in str(error):
             pytest.skip(str(error))
@@ -210,8 +210,8 @@ def test_a_node_and_its_tools_run_in_the_image(client: Any, built: image.ImageIn
 def test_nothing_is_done_while_nothing_has_changed(
     client: Any, built: image.ImageInfo, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    assert image.build(client, on_step=pytest.fail) == built
-    assert image.build(client, base=built.base, on_step=pytest.fail) == built
+    assert image.build_image(client, on_step=pytest.fail) == built
+    assert image.build_image(client, base=built.base, on_step=pytest.fail) == built
     monkeypatch.setattr(image, "source_hash", lambda: "another")
     stale = image.find(client)
     assert stale is not None
@@ -230,9 +230,9 @@ def test_a_changed_source_makes_a_new_image_and_drops_the_old(
     real_source = read_source()
     mark = {"splitbrain/env/mark.py": b'"""Changed."""\n'}
     changed = msgspec.structs.replace(real_source, files={**real_source.files, **mark})
-    monkeypatch.setattr(image, "read_source", lambda: changed)
+    monkeypatch.setattr(image, "read_source", lambda *_: changed)
     steps: list[image.Step] = []
-    first = image.build(client, base=built.base, tag=tag, on_step=steps.append)
+    first = image.build_image(client, base=built.base, tag=tag, on_step=steps.append)
     assert "splitbrain.env.mark" in run_in_image(client, tag, f"python3 -c '{IMPORT_ALL}'")
     assert first.source == image.source_hash() != built.source
     assert {step.name for step in steps if step.seconds is not None} == {
@@ -240,8 +240,8 @@ def test_a_changed_source_makes_a_new_image_and_drops_the_old(
         "wheels",
         "build",
     }
-    monkeypatch.setattr(image, "read_source", lambda: real_source)
-    second = image.build(client, base=built.base, tag=tag)
+    monkeypatch.setattr(image, "read_source", lambda *_: real_source)
+    second = image.build_image(client, base=built.base, tag=tag)
     assert second.source == built.source
     with pytest.raises(docker.errors.ImageNotFound):
         client.images.get(first.id)
@@ -254,14 +254,14 @@ def test_a_base_that_cannot_be_had_or_used_is_told_in_a_line(
     with pytest.raises(
         HostError, match=f"^the base {UNREACHABLE_IMAGE} cannot be pulled: .*refused"
     ):
-        image.build(client, base=UNREACHABLE_IMAGE, tag=tag)
+        image.build_image(client, base=UNREACHABLE_IMAGE, tag=tag)
     empty = io.BytesIO()
     with tarfile.open(fileobj=empty, mode="w") as archive:
         archive.addfile(tarfile.TarInfo("nothing"))
     name, version = tag.split(":")
     client.api.import_image_from_data(empty.getvalue(), repository=name, tag=version)
     with pytest.raises(HostError, match=f"^the base {tag} has no python3 that runs"):
-        image.build(client, base=tag, tag="splitbrain-none:1")
+        image.build_image(client, base=tag, tag="splitbrain-none:1")
     assert not client.containers.list(all=True, filters={"ancestor": tag}, ignore_removed=True)
     monkeypatch.setattr(bases, "REGISTRY_IMAGE", UNREACHABLE_IMAGE)
     monkeypatch.setattr(bases, "LOCAL_IMAGE", "splitbrain-none:1")

@@ -35,7 +35,7 @@ from splitbrain.substrates.addresses import (
 )
 from splitbrain.substrates.agent.firewall import State, chains_of, restore_text
 from splitbrain.substrates.docker.engine import labels, object_name
-from splitbrain.substrates.docker.image import connect, default_tag
+from splitbrain.substrates.docker.image import connect, image_tag
 from splitbrain.substrates.docker.node import agent_argv, agents_on_host
 from splitbrain.substrates.docker.options import DockerOptions
 from splitbrain.substrates.packets.net import AgentFaults, agent_faults
@@ -267,7 +267,7 @@ class DryTestbed:
             self.nodes[target.node] = DryNode(target.node, target.name, address, self)
             pools = client.api.inspect_network(target.network)["IPAM"]["Config"] or [{}]
             gateway = pools[0].get("Gateway", "")
-        self._link(ips, gateway, default_tag())
+        self._link(ips, gateway, image_tag())
 
     def _link(self, ips: Mapping[str, str], gateway: str, image: str) -> None:
         self.net = DryLinks(
@@ -386,7 +386,7 @@ def rehearsal(
         HostError: no engine answers, where it is asked which containers there are.
     """
     options = DockerOptions.from_spec(spec)
-    image = options.image or default_tag(needs.values())
+    image = options.image or image_tag(needs.values())
     testbed = DryTestbed(spec, options, say, ports, image, has_queue=has_queue)
     if not testbed.options.attached:
         testbed.create_nodes()

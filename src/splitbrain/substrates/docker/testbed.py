@@ -20,7 +20,7 @@ from splitbrain.substrates.addresses import (
     routes,
 )
 from splitbrain.substrates.docker.engine import RUN, Engine, EngineEvents, labels, object_name
-from splitbrain.substrates.docker.image import Step, default_tag, ensure
+from splitbrain.substrates.docker.image import Step, ensure_image, image_tag
 from splitbrain.substrates.docker.node import (
     CONFIG,
     CONTROL,
@@ -74,7 +74,7 @@ def find_image(client: DockerClient, options: DockerOptions, needs: Mapping[str,
     if name and agents_on_host(options.packets):
         return ""
     packages = () if name else tuple(needs.values())
-    return ensure(client, packages=packages, on_step=_StepLog(default_tag(packages))).tag
+    return ensure_image(client, packages=packages, on_step=_StepLog(image_tag(packages))).tag
 
 
 class DockerTestbed(PacketTestbed[C]):

@@ -135,7 +135,7 @@ class LocalNet(RealNet):
 
     def __init__(
         self,
-        nodes: Mapping[str, RealNode[ProcessHost]],
+        nodes: Mapping[str, RealNode[Any]],
         proxies: Proxies | None,
         ports: Mapping[Link, Mapping[str, int]],
         *,

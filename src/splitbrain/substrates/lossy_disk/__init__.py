@@ -6,14 +6,10 @@ below the mount.  So that directory, BACKING, has what a power loss would leave:
 
     python -m splitbrain.substrates.lossy_disk BACKING MOUNTPOINT CONTROL_SOCKET
 
-- ``content``: the bytes of one file, synced and unsynced.
-- ``inode``: inodes, directory entries and their changes.
-- ``backing``: applies changes to BACKING.
-- ``journal``: decides when a change becomes durable.
-- ``disk``: the tree of files and its operations, independent of FUSE.
-- ``faults``: syncs that are slow or fail, and a full disk.
-- ``filesystem``: the thin layer between the last two and FUSE.
+- ``inode``: inodes with their synced and unsynced bytes, directory entries, and their changes.
+- ``journal``: decides when a change becomes durable, and applies it to BACKING.
+- ``disk``: the tree of files, its operations and its faults, independent of FUSE.
+- ``filesystem``: the thin layer between that tree and FUSE.
 - ``__main__``: the process, and the commands that it accepts.
-- ``client``: sends these commands.
-- ``mounted``: starts the process on this machine, and ends it.
+- ``client``: sends these commands, and starts the process on this machine.
 """

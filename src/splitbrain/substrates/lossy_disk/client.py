@@ -84,7 +84,7 @@ class DiskClient:
         await self._request({"op": "keep"})
 
     async def slow(self, extra_ms: float) -> None:
-        """Let each sync take that much longer; 0 ends it.  See :mod:`.faults` for these three."""
+        """Let each sync take that much longer; 0 ends it.  See ``disk.Faults``."""
         await self._request({"op": "slow", "extra_ms": extra_ms})
 
     async def fail(self, error: str | None) -> None:
@@ -92,7 +92,7 @@ class DiskClient:
         await self._request({"op": "fail", "error": error})
 
     async def sync_counts(self) -> Mapping[str, Any]:
-        """``syncs``, ``sync_ns``, ``errors`` and ``error`` since the mount; see :mod:`.faults`."""
+        """``syncs``, ``sync_ns``, ``errors`` and ``error`` since the mount; see ``disk.SyncCounts``."""
         answer: Mapping[str, Any] = msgspec.json.decode(await self._request({"op": "seen"}))
         return answer
 

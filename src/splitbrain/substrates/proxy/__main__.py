@@ -1,6 +1,6 @@
 """The proxy process: ``python -m splitbrain.substrates.proxy``.
 
-It reads requests from standard input, and writes replies to standard output (see ``messages``).  It
+It reads requests from standard input, and writes replies to standard output (see the package).  It
 ends when its input closes, so it never outlives the tool that started it.
 """
 

@@ -7,7 +7,7 @@
 
 It loses what was not synced when power is lost, its syncs can be slow or fail, and it can be full.
 Only runs that may have such faults have these mounts, and only for programs that cannot simulate them
-themselves, as minitikv does.  The mount is journaled, so that ``heal`` can remove it.
+themselves through a control socket.  The mount is journaled, so that ``heal`` can remove it.
 """
 
 from __future__ import annotations

@@ -464,7 +464,7 @@ class RealNode(Generic[H]):
         if not self.controllable:
             raise Unsupported(
                 f"node {self.name}: its program has no control socket for {verb!r}; "
-                "use a system whose nodes open one, such as minitikv"
+                "use a system whose nodes open one"
             )
         if self._instance is None or self._instance.returncode is not None:
             raise ConnectionRefusedError(f"node {self.name} is down")

@@ -1,8 +1,7 @@
 """The simulator: all nodes, links, disks, clocks and clients in one process, on virtual time.
 
-``loop`` is the event loop, ``network`` has the links and their faults, ``disk`` the disks, ``node``
-the nodes, and ``caller`` their clients; ``testbed`` combines them, and ``knobs`` are random
-settings of a run.
+``loop`` is the event loop, ``network`` has the links, their faults and the clients' calls, ``disk``
+the disks, and ``node`` the nodes.  ``testbed`` combines them, and ``knobs`` has the options.
 """
 
 from __future__ import annotations

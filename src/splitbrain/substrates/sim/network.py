@@ -20,7 +20,7 @@ The fate of a message is a pure function of (seed, link, message number, purpose
 fault or an operation does not change the fate of other messages.
 
 Nodes receive each other's messages as they arrive, including duplicates.  Between a client and a
-node there is one connection for each call, as in gRPC: see :mod:`splitbrain.substrates.sim.network`.
+node there is one connection for each call, as in gRPC: see ``SimCaller``.
 """
 
 from __future__ import annotations

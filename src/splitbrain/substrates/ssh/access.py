@@ -26,7 +26,7 @@ from splitbrain.substrates.ssh.hosts import Entry
 _SHELLS = 2
 _PYTHON_MIN = (3, 9)
 NODES_NEED = (3, 11)
-"""The Python of nodes of minitikv, and of disks with faults."""
+"""The Python that a host needs to run splitbrain's own code as a node or as a disk with faults."""
 _SWEEP_S = 30.0
 _TOOLS = {
     "agent": ("splitbrain.substrates.agent.__main__", AGENT),

@@ -60,9 +60,9 @@ _END_S = 10.0
 class HostDisk(NodeDisk):
     """A disk that is mounted on a host.
 
-    Its process has the run's label, so cleaning up the host ends and unmounts it.  If the tool dies, it
-    ends with its parent, the SSH session.  The program of such a node opens no control socket, so the disk
-    uses the path of that socket.
+    The file system's process has the run's label, so cleaning up the host stops and unmounts it.  If
+    splitbrain dies, the process exits with its parent, the SSH session.  The program of such a node
+    opens no control socket, so the disk uses the path of that socket.
     """
 
     def __init__(self, access: Access, synced: str, disk: DiskClient) -> None:

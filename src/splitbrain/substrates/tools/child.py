@@ -213,7 +213,7 @@ class Refused(HostError):
 
 
 class RpcClient:
-    """The client of one such program; inside an event loop only.
+    """The client of a program that exchanges one JSON object per line.  It needs an event loop.
 
     ::
 

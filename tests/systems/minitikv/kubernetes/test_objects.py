@@ -18,8 +18,9 @@ from splitbrain.cluster.messages.pd import WatchTopologyReply
 from splitbrain.cluster.messages.pd_types import DownPeer, PdRegion, StoreMeta, StoreState
 from splitbrain.cluster.messages.region import Peer, Region
 from splitbrain.cluster.node import NodeConfig
-from splitbrain.substrates.wheels import read_operator_source
+from splitbrain.substrates.wheels import read_source
 from splitbrain.systems.minitikv.kubernetes import objects
+from splitbrain.systems.minitikv.kubernetes.image import OPERATOR_VARIANT
 from splitbrain.systems.minitikv.kubernetes.manifests import MODULE
 from splitbrain.systems.minitikv.kubernetes.objects import write_time
 from splitbrain.systems.minitikv.kubernetes.observed import NodeStatus, observe
@@ -307,7 +308,7 @@ def test_nodes_can_read_their_configuration() -> None:
 
 @pytest.mark.parametrize("module", [MODULE, "splitbrain.systems.minitikv.kubernetes"])
 def test_the_image_has_what_the_operator_imports(tmp_path: Path, module: str) -> None:
-    for name, content in read_operator_source().files.items():
+    for name, content in read_source(OPERATOR_VARIANT).files.items():
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_bytes(content)
     command = [sys.executable, "-m", module]

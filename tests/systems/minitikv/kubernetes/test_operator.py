@@ -24,6 +24,7 @@ from splitbrain.cluster import connect
 from splitbrain.cluster.connection import delete_versions
 from splitbrain.errors import SplitbrainError
 from splitbrain.substrates.docker import image as images
+from splitbrain.systems.minitikv.kubernetes.image import OPERATOR_VARIANT
 from splitbrain.systems.minitikv.kubernetes.manifests import manifests
 from splitbrain.systems.minitikv.kubernetes.resource import definition
 from tests.cluster.rpc.processes import find_port
@@ -298,10 +299,10 @@ def engine() -> Iterator[Any]:
 def image(engine: Any) -> str:
     """The image of ``splitbrain image build --operator``."""
     try:
-        images.ensure(engine)
+        images.ensure_image(engine)
     except SplitbrainError as error:
         pytest.skip(f"no image can be built here: {error}")
-    return images.build(engine, operator=True).tag
+    return images.build_image(engine, variant=OPERATOR_VARIANT).tag
 
 
 @pytest.mark.docker

@@ -1,7 +1,7 @@
 """The Docker image for nodes, built from this splitbrain, and found by its tag.
 
     with contextlib.closing(connect()) as client:
-        image = ensure(client)                  # builds it when it is missing or stale
+        image = ensure_image(client)                  # builds it when it is missing or stale
         client.containers.run(image.tag, [...])
 
 An image has labels with splitbrain's version, the digest of its source, its base image, and the
@@ -32,12 +32,13 @@ from splitbrain.substrates.docker.image.base import OnStep, Progress, Step
 from splitbrain.substrates.docker.image.engine import connect, engine_errors
 from splitbrain.substrates.package_tree import tar_archive
 from splitbrain.substrates.wheels import (
+    NODES,
     Python,
     Source,
+    Variant,
     cache_directory,
     download_wheels,
     locked_cache,
-    read_operator_source,
     read_source,
     wheel,
 )
@@ -91,16 +92,16 @@ class ImageInfo(msgspec.Struct, frozen=True, kw_only=True):
     current: bool
 
 
-def default_tag(packages: Iterable[str] = (), *, operator: bool = False) -> str:
-    """The tag of this version's image with these packages, or of the one with the operator.
+def image_tag(packages: Iterable[str] = (), variant: Variant = NODES) -> str:
+    """The tag of this version's image with these packages.
 
-    >>> default_tag(["redis-server", "etcd-server"]).partition("-node:")[2].partition("-")[2]
+    >>> image_tag(["redis-server", "etcd-server"]).partition("-node:")[2].partition("-")[2]
     'etcd-server-redis-server'
     """
     tag = "-".join([splitbrain.__version__, *_check_packages(packages)]).replace("+", "_")
     if len(tag) > _TAG_MAX:
         tag = f"{splitbrain.__version__}-{hashlib.sha256(tag.encode()).hexdigest()[:16]}"
-    return f"splitbrain-{'operator' if operator else 'node'}:{tag}"
+    return f"splitbrain-{variant.name}:{tag}"
 
 
 def _check_packages(packages: Iterable[str]) -> tuple[str, ...]:
@@ -134,26 +135,25 @@ def find(client: DockerClient, *, tag: str | None = None) -> ImageInfo | None:
     Raises:
         HostError: the engine does not answer.
     """
-    return _find(client, tag or default_tag(), source_hash())
+    return _find(client, tag or image_tag(), source_hash())
 
 
-def ensure(
+def ensure_image(
     client: DockerClient,
     *,
     tag: str | None = None,
     packages: Iterable[str] = (),
     on_step: OnStep | None = None,
-    told: OnStep | None = None,
 ) -> ImageInfo:
     """The image for nodes of this splitbrain, built if it is missing or stale.
 
-    An existing image may have more packages than these.  ``told`` is the former name of ``on_step``.
+    An existing image may have more packages than these.
 
     Raises:
-        HostError: as :func:`build`.
+        HostError: as :func:`build_image`.
     """
     image = _find_with_packages(client, set(packages)) if packages and tag is None else None
-    return image or build(client, tag=tag, packages=packages, on_step=on_step or told)
+    return image or build_image(client, tag=tag, packages=packages, on_step=on_step)
 
 
 def _find_with_packages(client: DockerClient, packages: set[str]) -> ImageInfo | None:
@@ -161,61 +161,57 @@ def _find_with_packages(client: DockerClient, packages: set[str]) -> ImageInfo |
     digest = source_hash()
     with engine_errors("looking for images"):
         filters = {"label": f"{SOURCE}={digest}"}
-        images = client.images.list(default_tag().partition(":")[0], filters=filters)
+        images = client.images.list(image_tag().partition(":")[0], filters=filters)
     for image in images:
         if image.tags and packages <= set(image.labels.get(PACKAGES, "").split()):
             return _find(client, str(image.tags[0]), digest)
     return None
 
 
-def build(
+def build_image(
     client: DockerClient,
     *,
     base: str | None = None,
     tag: str | None = None,
     packages: Iterable[str] = (),
     no_cache: bool = False,
-    operator: bool = False,
+    variant: Variant = NODES,
     on_step: OnStep | None = None,
-    told: OnStep | None = None,
 ) -> ImageInfo:
     """Build the image, unless there is a current one.
 
     Args:
         client: of the engine.
         base: the base image; by default :mod:`.base` chooses one.
-        tag: by default :func:`default_tag`.
+        tag: by default :func:`image_tag`.
         packages: Debian packages with the programs of a system under test.
         no_cache: rebuild every layer, even if nothing has changed.
-        operator: install the operator for Kubernetes, too.
+        variant: the code of splitbrain that it contains.
         on_step: called for each step; never if there is nothing to do.
-        told: the former name of ``on_step``.
 
     Raises:
         HostError: no base, no wheels, no Python in the base, or a step of the build failed.
         RequestError: the name of a package is malformed.
     """
     packages = _check_packages(packages)
-    tag = tag or default_tag(packages, operator=operator)
-    read_current = read_operator_source if operator else read_source
-    existing = _find(client, tag, _digest(read_current()))
+    tag = tag or image_tag(packages, variant)
+    existing = _find(client, tag, _digest(read_source(variant)))
     if not no_cache and _is_usable(existing, base, packages):
         return existing
     # Processes that need the same image wait for this lock; the cache is unlocked during the build.
     with locked_cache(cache_directory(), re.sub(r"[^\w.-]", "_", tag)):
-        source = read_current()
+        source = read_source(variant)
         existing = _find(client, tag, _digest(source))
         if not no_cache and _is_usable(existing, base, packages):
             return existing  # another process has built it meanwhile
-        progress = Progress(on_step or told)
+        progress = Progress(on_step)
         with locked_cache(cache_directory()) as cache:
             base_image = bases.choose(client, base, cache, progress)
             with progress.step("base", base_image):
                 python = _python_of(client, base_image)
             with progress.step("wheels", f"for {python.description}"):
-                wheels = download_wheels(
-                    python, source.requires, cache / ("operator" if operator else "wheels")
-                )
+                directory = cache / (variant.name if variant.extra else "wheels")
+                wheels = download_wheels(python, source.requires, directory)
             labels = {VERSION: source.version, SOURCE: _digest(source), BASE: base_image}
             labels[PACKAGES] = " ".join(packages)
             context = _context(source, labels, wheels)
@@ -376,26 +372,24 @@ class Built(msgspec.Struct, frozen=True):
     seconds: float
 
 
-def build_image(
+def timed_build(
     *,
     base: str | None = None,
     tag: str | None = None,
     packages: Iterable[str] = (),
     no_cache: bool = False,
-    operator: bool = False,
+    variant: Variant = NODES,
     report: OnStep | None = None,
-    told: OnStep | None = None,
 ) -> Built:
     """Build the image on the engine of the environment, unless it is up to date.
 
-    ``report`` is called with each step, once it begins and once it has ended; ``told`` is its old name.
+    ``report`` is called with each step, once it begins and once it has ended.
 
     Raises:
         HostError: no engine, no base, or the build failed.
     """
     start_s = time.monotonic()
     steps: list[Step] = []
-    report = report or told
 
     def on_step(step: Step) -> None:
         if step.seconds is not None or step.name == "note":
@@ -404,13 +398,13 @@ def build_image(
             report(step)
 
     with contextlib.closing(connect()) as client:
-        image = build(
+        image = build_image(
             client,
             base=base,
             tag=tag,
             packages=packages,
             no_cache=no_cache,
-            operator=operator,
+            variant=variant,
             on_step=on_step,
         )
     return Built(image, tuple(steps), time.monotonic() - start_s)

@@ -1,0 +1,6 @@
+"""What the image of the operator contains."""
+
+from splitbrain.substrates.package_tree import OPERATOR
+from splitbrain.substrates.wheels import Variant
+
+OPERATOR_VARIANT = Variant("operator", OPERATOR, extra="kubernetes")
