@@ -53,7 +53,6 @@ class Ended(msgspec.Struct, frozen=True, kw_only=True):
 
     Attributes:
         label: the run that left it.
-        pid: its process id.
         what: the node or the part of the run that it belonged to; empty if only the label is known.
     """
 
@@ -95,8 +94,6 @@ class HealReport(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class _ReportBuilder:
-    """A report that is being written."""
-
     def __init__(self) -> None:
         self.ended: list[Ended] = []
         self.removed: list[str] = []

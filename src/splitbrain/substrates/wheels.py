@@ -58,7 +58,6 @@ class Source(msgspec.Struct, frozen=True, kw_only=True):
     """The code that nodes run.
 
     Attributes:
-        version: of splitbrain.
         requires: the dependencies of nodes, with the version limits of splitbrain's metadata.
         files: content by path below site-packages.
     """

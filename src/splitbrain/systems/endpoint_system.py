@@ -82,7 +82,6 @@ class TrackedSystem(ExistingSystem):
     Queues stay, and so do keys of transactions if their client has no ``delete``.
 
     Args:
-        spec: the test.
         connect: opens a session of the test's vocabulary with an address.
         system: reports the servers' versions.
     """

@@ -104,9 +104,7 @@ def password_error(noun: str, remedy: str) -> RequestError:
 def endpoints_of(spec: TestSpec, schemes: Mapping[str, int]) -> tuple[Endpoint, ...]:
     """The servers of ``--endpoints``; none if the test starts its own.
 
-    Args:
-        spec: the test.
-        schemes: those of the system, each with its default port.
+    ``schemes`` has the URL schemes of the system, each with its default port.
 
     Raises:
         RequestError: an address is not such a URL, or contains a password.

@@ -24,6 +24,7 @@ from splitbrain.errors import (
 )
 from splitbrain.systems.endpoints import Endpoint, has_endpoints
 from splitbrain.systems.program import Prefixed, ProgramSystem, fault_names
+from splitbrain.systems.sessions import closing
 
 READ_FROM: Final = ("leader", "eventual")
 _TIMEOUT_S: Final = 5.0
@@ -137,11 +138,8 @@ class ExistingSystem:
         """
         for endpoint in self._servers():
             try:
-                session = await self._connect(endpoint)
-                try:
+                async with closing(await self._connect(endpoint)) as session:
                     await session.get(f"{self.prefix}ready")
-                finally:
-                    await session.close()
             except (Definite, Undetermined, OSError) as error:
                 raise HostError(
                     f"{endpoint.address} does not serve: {error}; is the server running, and is the "

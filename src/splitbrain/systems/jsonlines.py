@@ -44,8 +44,6 @@ class NotAMessage(ValueError):
 
 
 class Message(msgspec.Struct, frozen=True, kw_only=True):
-    """One line."""
-
     src: str
     dest: str
     body: Mapping[str, Any]

@@ -25,9 +25,8 @@ from splitbrain.systems.sessions import decoded, encoded
 
 _SYNC_INTERVAL_SINCE: Final = (2, 10)
 _ACK_WAIT_S: Final = 2.0  # after this an element that was not acknowledged is delivered again
-logging.getLogger("nats").addHandler(
-    logging.NullHandler()
-)  # failed operations report the reason
+# Failed operations report the reason.
+logging.getLogger("nats").addHandler(logging.NullHandler())
 
 
 class NatsOptions(Options, owner="nats"):

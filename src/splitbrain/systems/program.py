@@ -184,9 +184,8 @@ class ProgramSystem(System):
                 "attribute client; see docs/own-service.md"
             )
         if spec.vocabulary == "txn" and client_factory(type(self), "txn") is not None:
-            refuse_existing_containers(
-                spec, self.name
-            )  # transactions have no prefix for keys of their own
+            # Transactions have no prefix for keys of their own.
+            refuse_existing_containers(spec, self.name)
         self.refuse_control(spec)
         for package, requirement in self.drivers.items():
             _need_package(package, requirement)
@@ -232,7 +231,6 @@ class ProgramSystem(System):
         return Running(self, spec, testbed)
 
     async def launch(self, spec: TestSpec, testbed: Testbed) -> None:
-        """Start every node's program."""
 
         def links(name: str) -> Links:
             same_addresses = self.same_addresses

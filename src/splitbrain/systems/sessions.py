@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from typing import Any, Final, NoReturn
+import contextlib
+from collections.abc import AsyncIterator, Mapping, Sequence
+from typing import Any, Final, NoReturn, Protocol, TypeVar
 
 import msgspec
 
@@ -12,6 +13,21 @@ from splitbrain.errors import Definite, HarnessError, Undecodable
 
 OTHER_VERSION: Final = "other-version"
 _TRIES: Final = 10
+
+
+class _Closable(Protocol):
+    async def close(self) -> None: ...
+
+
+C = TypeVar("C", bound=_Closable)
+
+
+@contextlib.asynccontextmanager
+async def closing(connection: C) -> AsyncIterator[C]:
+    try:
+        yield connection
+    finally:
+        await connection.close()
 
 
 def encoded(value: Any) -> bytes:

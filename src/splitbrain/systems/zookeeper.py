@@ -25,9 +25,8 @@ _LOG_CLASSES: Final = "/usr/share/java/slf4j-api.jar:/usr/share/java/slf4j-simpl
 _TIMES: Final = "tickTime=500\ninitLimit=20\nsyncLimit=4\ncnxTimeout=1000"
 _OTHER_SETTINGS: Final = "maxClientCnxns=0\npreAllocSize=1024\nadmin.enableServer=false"
 
-logging.getLogger("kazoo").addHandler(
-    logging.NullHandler()
-)  # failed operations report the reason
+# Failed operations report the reason.
+logging.getLogger("kazoo").addHandler(logging.NullHandler())
 
 
 class Session(Versioned):

@@ -111,7 +111,7 @@ class Traffic:
         self._firewall.apply(state)
 
     def shape(self, arguments: Mapping[str, Any]) -> None:
-        """Shape packets ``from`` and ``by_target`` these addresses; replaces the last shape."""
+        """Shape packets ``from`` and ``to`` these addresses; replaces the last shape."""
         by_source, by_target = _link_shapes(arguments, "from"), _link_shapes(arguments, "to")
         seed = integer(arguments, "seed", 0, low=0, high=2**64 - 1)
         without_queue = bool(arguments.get("without_queue", False))
@@ -126,7 +126,9 @@ class Traffic:
             self._firewall.apply(state)
             self._shaper.close()
             return
-        queue_problem = "not to be used" if without_queue else self._why_no_queue()
+        queue_problem = self._firewall.missing.get("queue-rule") or self._queue_problem
+        if without_queue:
+            queue_problem = "not to be used"
         if not queue_problem:
             shapes: dict[LinkKey, LinkShape] = {
                 (INPUT, ip): form for ip, form in by_source.items()
@@ -156,9 +158,6 @@ class Traffic:
         """Remove all rules, let queued packets pass, and unbind the queue."""
         self._firewall.close()
         self._shaper.close()
-
-    def _why_no_queue(self) -> str:
-        return self._firewall.missing.get("queue-rule") or self._queue_problem
 
     @staticmethod
     def _try_queue() -> str:

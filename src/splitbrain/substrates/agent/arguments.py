@@ -77,7 +77,6 @@ def addresses(arguments: Mapping[str, Any], name: str) -> tuple[str, ...]:
 def json_object(
     arguments: Mapping[str, Any], name: str, default: Any = _REQUIRED
 ) -> Mapping[str, Any]:
-    """A JSON object."""
     value = _argument(arguments, name, default)
     if not isinstance(value, dict):
         raise Refused(f"{name} must be an object, not {value!r}")

@@ -44,7 +44,6 @@ class Loop:
         self._selector.register(file, selectors.EVENT_WRITE, callback)
 
     def unwatch(self, file: Any) -> None:
-        """Stop watching ``file``."""
         self._selector.unregister(file)
 
     def call_at(self, when_ns: int, callback: Callable[[], None]) -> Timer:
@@ -55,7 +54,6 @@ class Loop:
         return timer
 
     def stop(self) -> None:
-        """Let ``run`` return."""
         self._stopped = True
 
     def run(self) -> None:

@@ -71,9 +71,7 @@ class Target(msgspec.Struct, frozen=True, kw_only=True):
     """An existing container that becomes a node of a test.
 
     Attributes:
-        node: the node's name.
         container: the container's id.
-        name: the container's name.
         network: the network that it shares with the others.
         ip: its address there; empty while it is stopped.
         port: the port of its program.
@@ -307,7 +305,6 @@ class Borrowed(msgspec.Struct, frozen=True, kw_only=True):
 
     Attributes:
         container: its id.
-        name: its name.
         former_state: ``running``, ``paused`` or ``stopped``.
         was_killed: the run ended it and did not start it again.
         finished_at: when the run ended it, if known; a later end was not caused by the run.
@@ -567,9 +564,8 @@ class BorrowedTestbed(DockerTestbed[BorrowedContainer]):
         for node in self.nodes.values():
             await node.host.borrow(image=self._image)
         for name, target in (await self._targets()).items():
-            self.nodes[name].host.set_ip(
-                target.ip
-            )  # a stopped container gets its address at its start
+            # A stopped container gets its address at its start.
+            self.nodes[name].host.set_ip(target.ip)
         gateway = await self._gateway(next(iter(targets.values())).network)
         self.make_net(dict.fromkeys(self.nodes, gateway))
         self.start_event_reader()

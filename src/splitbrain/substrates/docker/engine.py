@@ -134,7 +134,6 @@ class Engine:
         return result
 
     def close(self) -> None:
-        """Close its connections."""
         self.client.close()
 
 
@@ -182,9 +181,8 @@ class EngineEvents:
 
     def _read(self) -> None:
         while not self._closing and not self._loop.is_closed():
-            with contextlib.suppress(
-                Exception
-            ):  # ``close`` ends this loop by closing the stream
+            # ``close`` ends this loop by closing the stream.
+            with contextlib.suppress(Exception):
                 for event in self._stream:
                     self._report(event)
             if not self._closing:

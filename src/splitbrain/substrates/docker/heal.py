@@ -77,10 +77,6 @@ def remove_labelled(label: str, url: str = "") -> tuple[tuple[str, ...], tuple[s
 def return_borrowed(label: str, acts: Iterable[Act]) -> tuple[tuple[str, ...], tuple[str, ...]]:
     """Restore the state and the links of each container that a run borrowed.
 
-    Args:
-        label: the run's label.
-        acts: the acts of its journal.
-
     Returns:
         What was done, and what could not be: each in a few words.
     """

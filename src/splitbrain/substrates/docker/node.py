@@ -223,7 +223,6 @@ class ContainerHost(PacketHost):
             self.instance.set_ended(returncode(int(attributes.get("exitCode", "0"))))
 
     async def exec(self, argv: Sequence[str], *, timeout_s: float) -> ExecResult:
-        """Run a command in the container."""
         created = await self._engine.call("exec_create", self._require_container(), list(argv))
         running = asyncio.ensure_future(
             self._engine.call("exec_start", created["Id"], demux=True)
@@ -343,9 +342,8 @@ class CreatedContainer(ContainerHost):
     def _close_gate(self, program: Program) -> None:
         write_files(self.name, str(Path(self.settings.files) / "config"), program.files)
         self._gate.unlink(missing_ok=True)
-        Path(self.paths.control_file).unlink(
-            missing_ok=True
-        )  # a killed program leaves its socket
+        # A killed program leaves its socket.
+        Path(self.paths.control_file).unlink(missing_ok=True)
 
     @property
     def _gate(self) -> Path:
@@ -560,9 +558,8 @@ def why_foreign(container: str, pid: int) -> str:
         is_container_process = container in Path(f"/proc/{pid}/cgroup").read_text(
             encoding="utf-8"
         )
-        with contextlib.suppress(
-            PermissionError
-        ):  # without root, no rules are made from this machine
+        # Without root, no rules are made from this machine.
+        with contextlib.suppress(PermissionError):
             is_container_process = is_container_process and not os.path.samefile(
                 f"/proc/{pid}/ns/net", "/proc/self/ns/net"
             )

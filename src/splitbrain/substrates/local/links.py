@@ -125,7 +125,6 @@ class LocalNet(RealNet):
     """See ``contracts.testbed.Net``.
 
     Args:
-        nodes: by name.
         proxies: the proxy process; None if links have no proxies (option ``proxies`` false).
         ports: for each link the ports of its proxies, by the names of the node's ports; client proxies
             are ``("client", node)``.
@@ -157,7 +156,6 @@ class LocalNet(RealNet):
         self._readings: dict[tuple[str, int], Mapping[str, Any]] = {}
 
     async def apply_distances(self) -> None:
-        """Apply the delays of the topology."""
         async with self._lock:
             await self._apply()
 

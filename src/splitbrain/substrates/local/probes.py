@@ -47,9 +47,8 @@ _ERROR = 2
 _REQUEST_DUMP = 0x301
 _INFO = 2
 _ESTABLISHED = 1 << 1
-_STATES = (
-    _ESTABLISHED | (1 << 4) | (1 << 5) | (1 << 8)
-)  # established, both fin-waits, close-wait
+# Established, both fin-waits, close-wait.
+_STATES = _ESTABLISHED | (1 << 4) | (1 << 5) | (1 << 8)
 _BYTES_RECEIVED_AT = 128
 _MESSAGE_BYTES = 72
 _PEER_AT, _INODE_AT = 24, 68

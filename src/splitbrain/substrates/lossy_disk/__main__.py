@@ -71,9 +71,8 @@ class _Server:
         self._own_error = _FirstError(logging.ERROR)
         logging.getLogger("fuse").addHandler(self._own_error)
         self._lock = threading.Lock()
-        self._mount_events: queue.SimpleQueue[Lost] = (
-            queue.SimpleQueue()
-        )  # one at each mount: what was lost before it
+        # Each mount adds what was lost before it.
+        self._mount_events: queue.SimpleQueue[Lost] = queue.SimpleQueue()
         self._loss_seed: int | None = None
 
     def run(self) -> None:
@@ -108,9 +107,8 @@ class _Server:
 
     def listen(self, path: str) -> None:
         """Serve commands until the process ends."""
-        signal.pthread_sigmask(
-            signal.SIG_BLOCK, _SIGNALS
-        )  # only libfuse's main loop handles them
+        # Only libfuse's main loop handles them.
+        signal.pthread_sigmask(signal.SIG_BLOCK, _SIGNALS)
         self._mount_events.get()
         with socket.socket(socket.AF_UNIX) as listener:
             listener.bind(path)
@@ -152,9 +150,8 @@ class _Server:
 def main(backing: str, mountpoint: str, control: str) -> None:
     ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGTERM, 0, 0, 0)
     _, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(
-        resource.RLIMIT_NOFILE, (hard_limit, hard_limit)
-    )  # each open file needs one
+    # Each open file needs one.
+    resource.setrlimit(resource.RLIMIT_NOFILE, (hard_limit, hard_limit))
     server = _Server(os.path.abspath(backing), os.path.abspath(mountpoint))
     threading.Thread(target=server.listen, args=(control,), daemon=True).start()
     server.run()

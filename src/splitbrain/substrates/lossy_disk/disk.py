@@ -270,7 +270,6 @@ class LossyDisk:
         self._journal.sync(inode, data_only=data_only, span=span)
 
     def sync_all(self) -> None:
-        """Save everything."""
         self.sync(self.root)
         for inode in self._inodes:
             inode.content.mark_dirty()
@@ -381,7 +380,7 @@ class SyncCounts(msgspec.Struct, kw_only=True):
 
 
 class Faults:
-    """Slow syncs, failing syncs and a full disk: the same faults as in ``env.control_verbs``.
+    """Slow syncs, failing syncs and a full disk: the same faults as in ``env.control``.
 
     - ``extra_ms``: each sync of changed bytes takes that much longer.  Meanwhile the whole disk waits.
     - ``EIO``: a sync of unsynced bytes fails.  As with Linux, it fails once: the next one succeeds, but

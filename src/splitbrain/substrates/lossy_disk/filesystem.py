@@ -52,8 +52,6 @@ class FileSystem(mfusepy.Operations):  # type: ignore[misc]
     """The callbacks of one mount.
 
     Args:
-        disk: the files.
-        faults: the faults of the disk.
         turn: held while ``disk`` is used.
         on_mounted: called once the mount answers.
 

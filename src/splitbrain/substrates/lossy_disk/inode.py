@@ -326,7 +326,6 @@ class Inode:
     """A file, directory, symbolic link, socket or pipe.
 
     Attributes:
-        number: its inode number.
         mode: its type and permissions.
         link_count: the number of its directory entries, as programs see it.
         open_count: how often it is open.

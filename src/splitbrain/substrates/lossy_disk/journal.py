@@ -43,7 +43,6 @@ class Backing:
         self._root = root
 
     def apply(self, change: Change) -> None:
-        """Apply a change of the journal."""
         inode = change.inode
         if change.kind == "attributes":
             if inode.real_entries or inode is self._root:

@@ -124,10 +124,7 @@ _QUEUE_FAULTS = {
 
 
 def missing_faults(hello: Mapping[str, Any]) -> Mapping[Fault, str]:
-    """The link faults that the agent cannot inject, and why.
-
-    Args:
-        hello: its answer to ``hello``.
+    """The link faults that an agent cannot inject, and why, according to its response to ``hello``.
 
     >>> missing_faults({"missing": {}})
     {}

@@ -176,7 +176,6 @@ class PacketNet(RealNet):
     the faults of its links move to it.
 
     Args:
-        nodes: by name.
         client: for each node the source address of our clients' packets, such as the bridge's gateway.
         run: the run, in whose journal each fault is recorded first.
         random: for the secret, the nonces, and each agent's seed.
@@ -490,7 +489,6 @@ class _ClientSocket(asyncio.DatagramProtocol):
         return int(self._transport.get_extra_info("sockname")[1])
 
     def close(self) -> None:
-        """Close the socket."""
         if self._transport is not None:
             self._transport.close()
 

@@ -67,9 +67,8 @@ async def _serve() -> None:
 
 def main() -> None:
     """Run until standard input ends."""
-    signal.signal(
-        signal.SIGINT, signal.SIG_IGN
-    )  # on Ctrl-C the tool heals, and then ends this process
+    # On Ctrl-C the tool heals, and then ends this process.
+    signal.signal(signal.SIGINT, signal.SIG_IGN)
     reuse_large_blocks()
     asyncio.run(_serve())
     # Do not wait for open connections.

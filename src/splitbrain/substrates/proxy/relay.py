@@ -432,7 +432,6 @@ class Link:
         self._backward_bytes += relay.backward.passed_bytes
 
     def counts(self) -> Counts:
-        """The counts so far."""
         relays = tuple(self._relays)
         return Counts(
             connections=self._connections,

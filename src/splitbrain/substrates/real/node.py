@@ -254,7 +254,6 @@ class RealNode(Generic[H]):
     because the run is responsible for what is on its disk.
 
     Args:
-        host: where it runs.
         run: the run that it belongs to.
         time_ns: nanoseconds since the test began.
         on_crash: called when the node ends by itself.
@@ -372,9 +371,8 @@ class RealNode(Generic[H]):
         """
         if self.controllable and self._status == "running":
             seed = self._random.draw("tear", self.name, self._incarnation) >> 12
-            with contextlib.suppress(
-                OSError, ValueError
-            ):  # best effort: it may be hung or dead
+            # Best effort: it may be hung or dead.
+            with contextlib.suppress(OSError, ValueError):
                 await self.control("tear", {"seed": seed}, timeout_s=_TEAR_TIMEOUT_S)
         await self.kill()
         async with self._launch_lock:  # nothing may start before its disk has lost them
@@ -396,7 +394,6 @@ class RealNode(Generic[H]):
         await self._wait_for_signals(instance, stopped=True)
 
     async def resume(self) -> None:
-        """Let its processes continue."""
         instance = self._instance
         if self._status != "paused" or instance is None:
             return

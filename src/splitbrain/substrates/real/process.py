@@ -149,11 +149,9 @@ class ProcessInstance(Instance, asyncio.Protocol):
         await self._ended.wait()
 
     async def freeze(self) -> None:
-        """Stop all processes."""
         await asyncio.to_thread(self._tree.freeze)
 
     async def thaw(self) -> None:
-        """Let all processes continue."""
         await asyncio.to_thread(self._tree.thaw)
 
 

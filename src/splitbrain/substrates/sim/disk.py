@@ -120,7 +120,6 @@ class SimDisk:
     """A node's disk, which all incarnations of the node share.
 
     Args:
-        loop: the event loop.
         random: the random numbers of this disk.
         fsync_ns: least duration of a sync.
         jitter_ns: the limit of a further random duration.
@@ -346,7 +345,6 @@ class SimDisk:
         return self._random.fraction("death", self._death_count, *names)
 
     def counts(self) -> SimDiskCounts:
-        """The counts so far."""
         return SimDiskCounts(appends=self._appends, fsyncs=self._fsyncs, syncs=self._syncs)
 
 

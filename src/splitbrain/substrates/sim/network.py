@@ -159,7 +159,6 @@ class SimNet:
     recorded, whatever faults the link has.
 
     Args:
-        loop: the event loop.
         random: its streams ``link`` decide the fate of messages.
         delay_ns: base delay of each message within a site.
         jitter_ns: the limit of a further random delay.

@@ -51,7 +51,6 @@ class Logbook:
     """The logs, events and crashes of all nodes.
 
     Args:
-        names: the nodes.
         time_ns: nanoseconds since the test began.
         events: receives the events.
         directory: logs are written to ``directory/logs/NODE.log``; None: only their last lines are

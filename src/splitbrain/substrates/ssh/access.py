@@ -262,7 +262,6 @@ class Limitations(msgspec.Struct, frozen=True):
     """What is not possible on hosts, and how to make it possible.
 
     Attributes:
-        missing: faults.
         no_mounts: disks with faults, for programs that cannot cause them; empty if they are possible.
     """
 

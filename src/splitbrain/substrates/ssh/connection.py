@@ -124,9 +124,8 @@ class ChannelStream:
     def _read(self) -> None:
         if not self._is_open:
             return
-        has_ended = (
-            self._channel.eof_received or self._channel.closed
-        )  # checked before reading, so that no data are missed
+        # Checked before reading, so that no data are missed.
+        has_ended = self._channel.eof_received or self._channel.closed
         while self._channel.recv_ready():
             self.reader.feed_data(self._channel.recv(_CHUNK))
         while self._channel.recv_stderr_ready():

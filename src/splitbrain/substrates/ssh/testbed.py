@@ -176,11 +176,9 @@ class _RemoteInstance(Instance):
             )
 
     async def freeze(self) -> None:
-        """Stop all processes."""
         await self._host.supervisor.call("freeze")
 
     async def thaw(self) -> None:
-        """Let all processes continue."""
         await self._host.supervisor.call("thaw")
 
 
@@ -203,9 +201,8 @@ class SshHost(PacketHost):
         self._installer = installer
         self._run = run
         self._port = 0
-        self._commands = Shells(
-            access.connection, _COMMANDS
-        )  # for users' commands, which may hang
+        # For users' commands, which may hang.
+        self._commands = Shells(access.connection, _COMMANDS)
         self._command_count = 0
         self._supervisor: Supervisor | None = None
         self._open_acts: set[int] = set()
@@ -427,7 +424,6 @@ class SshHost(PacketHost):
             await self.access.connection.put(path, content)
 
     async def get(self, path: str) -> bytes:
-        """Read a file there."""
         return await self.access.connection.get(path)
 
     async def _forward(

@@ -31,7 +31,6 @@ class Cgroup:
         self.path = path
 
     def pids(self) -> Iterator[int]:
-        """All its processes."""
         for directory, _, _ in os.walk(self.path):
             with contextlib.suppress(OSError):
                 text = Path(directory, "cgroup.procs").read_text(encoding="ascii")
@@ -49,7 +48,6 @@ class Cgroup:
         return True
 
     def thaw(self) -> None:
-        """Let all processes continue."""
         self._write("cgroup.freeze", "0")
         self._write("freezer.state", "THAWED")
 

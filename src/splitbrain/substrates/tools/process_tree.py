@@ -225,9 +225,8 @@ def _descendants(
                 visit(process)
     children: dict[int, list[procfs.Process]] = {}
     for process in processes.values():
-        if (
-            process.parent and process.parent not in processes
-        ):  # its parent has just ended: read the new one
+        if process.parent and process.parent not in processes:
+            # Its parent has just ended: read the new one.
             process = procfs.read_process(process.pid) or process
         children.setdefault(process.parent, []).append(process)
     descendants: dict[int, procfs.Process] = {}

@@ -38,10 +38,8 @@ class Process(NamedTuple):
     """The state of a process at one moment.
 
     Attributes:
-        pid: its process id.
         start: its start time in clock ticks since boot; together with the pid its identity.
         state: the kernel's letter: R running, S sleeping, D in I/O, T stopped, Z zombie.
-        group: its process group.
         session: its session, which is the pid of the session's leader.
         parent: its parent's pid.
     """

@@ -98,17 +98,15 @@ class ClientProcess:
         assert self._process.stdin is not None
         self._requests += 1
         request = Message(src=self._name, dest=dest, body={**body, "msg_id": self._requests})
-        with contextlib.suppress(
-            ConnectionError
-        ):  # the program has ended, which the next read reports
+        # The program has ended, which the next read reports.
+        with contextlib.suppress(ConnectionError):
             self._process.stdin.write(encode(request))
             await self._process.stdin.drain()
         try:
             async with asyncio.timeout(timeout_s):
                 while (reply := await self._read_reply(request)).answers != self._requests:
-                    if reply.answers not in range(
-                        1, self._requests
-                    ):  # else it is a late reply to an earlier request
+                    # Otherwise it is a late reply to an earlier request.
+                    if reply.answers not in range(1, self._requests):
                         raise HarnessError(
                             f"client program: {request.type} has msg_id {self._requests}, but its "
                             f"answer {reply.type} has in_reply_to {reply.answers}"
@@ -185,7 +183,6 @@ class Clients:
     """Starts the processes of a run.
 
     Args:
-        argv: the program.
         timeout_s: for each reply.
         login: environment variables by which it can log in.
     """
@@ -252,7 +249,6 @@ class TxnSession(WholeTransactions):
     """The vocabulary ``txn``; its process ends with it.
 
     Args:
-        process: the program.
         ask: sends it a request.
         prefix: before each key.
         changed: collects the keys that may have been changed.

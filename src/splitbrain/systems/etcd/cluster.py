@@ -21,6 +21,7 @@ from splitbrain.systems.etcd.session import KvSession, LockSession, TxnSession, 
 from splitbrain.systems.etcd.settings import EtcdOptions, numbers_of
 from splitbrain.systems.existing_system import ExistingSystem, reads_own_node
 from splitbrain.systems.program import Prefixed, ProgramSystem, Running
+from splitbrain.systems.sessions import closing
 
 _MIN_VERSION: Final = (3, 3)
 """The first version that compares ranges, without which a transaction would miss new keys."""
@@ -38,7 +39,6 @@ class Sessions:
     """Opens sessions; each has a connection of its own with its node's member.
 
     Attributes:
-        test: with its options.
         prefix: before each key.
         op_timeout_s: how long a client waits for one request.
     """
@@ -185,12 +185,9 @@ class Cluster(Sessions, ExistingSystem):
         return KvSession(member, serializable=False)
 
     async def _clear(self, endpoint: Endpoint, prefix: str) -> None:
-        member = self._member_at(endpoint)
-        try:
+        async with closing(self._member_at(endpoint)) as member:
             first, last = prefix.encode(), end_of(prefix)
             await member.ask(pb.DeleteRangeRequest(key=first, range_end=last))
-        finally:
-            await member.close()
 
 
 def members_of(spec: TestSpec) -> tuple[Endpoint, ...]:

@@ -102,7 +102,6 @@ class Access(msgspec.Struct, frozen=True, kw_only=True):
         timeout_s: how long a request may take.
         credentials: of gRPC, for TLS.
         user: for the login; empty: none.
-        password: of that user.
     """
 
     timeout_s: float
@@ -147,9 +146,8 @@ class Member:
                 timeout_s or self._access.timeout_s,
             )
         except Definite as refusal:
-            if (
-                refusal.code == "no-login"
-            ):  # the token has expired; the next request logs in again
+            if refusal.code == "no-login":
+                # The token has expired; the next request logs in again.
                 self._token = ""
             raise
 

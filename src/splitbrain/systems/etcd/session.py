@@ -32,7 +32,6 @@ class KvSession:
     """See ``contracts.workload.Kv``.  Each operation is one request, which is never repeated.
 
     Args:
-        member: of this session alone.
         serializable: the member answers reads from its own state, without asking the leader.
     """
 
@@ -95,7 +94,6 @@ class TxnSession(WithoutTimestamps):
     A transaction whose commit was not sent has certainly failed, whatever the error.
 
     Args:
-        member: of this session alone.
         prefix: before each key.
     """
 
@@ -201,7 +199,6 @@ class LockSession:
     releases the lock, and also ensures that an attempt that timed out has failed.
 
     Args:
-        member: of this session alone.
         timeout_s: how long an operation may take.
         lease_s: how long a lock outlives the last renewal of its lease.
     """

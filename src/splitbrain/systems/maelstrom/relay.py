@@ -252,7 +252,6 @@ class Relay:
         self._report({"ready": True})
 
     def _send_to_program(self, line: bytes) -> None:
-        """Pass a message to the program."""
         assert self._stdin is not None
         self._stdin.write(line)
 
@@ -371,7 +370,6 @@ def _line(value: Json) -> bytes:
 
 
 def _log(text: str) -> None:
-    """Write a line to the node's log."""
     sys.stderr.write(f"{text}\n")
     sys.stderr.flush()
 

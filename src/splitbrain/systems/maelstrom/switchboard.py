@@ -50,7 +50,6 @@ class Switchboard:
 
     Args:
         addresses: those of the nodes' relays.
-        services: by name.
     """
 
     def __init__(self, addresses: Mapping[str, str], services: Mapping[str, Service]) -> None:
@@ -69,7 +68,6 @@ class Switchboard:
         ]
 
     def new_client_name(self) -> str:
-        """The name of a new client."""
         return f"c{next(self._numbers)}"
 
     def other_nodes(self, node: str) -> Sequence[str]:
@@ -230,7 +228,6 @@ class Session(KvByMessages, WithoutTimestamps):
         return confirmed(kind, body, *reply_fields)
 
     async def generate(self) -> Any:
-        """A new id."""
         return (await self.call("generate", "id"))["id"]
 
     async def whole(self, micros: Sequence[Sequence[Any]]) -> list[list[Any]]:

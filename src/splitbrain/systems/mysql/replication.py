@@ -16,6 +16,7 @@ from splitbrain.contracts.testbed import Links, Node, Testbed
 from splitbrain.errors import Definite, HostError, Undetermined
 from splitbrain.systems.mysql.endpoints import Server
 from splitbrain.systems.program import ProgramSystem
+from splitbrain.systems.sessions import closing
 from splitbrain.systems.sql.running import Replicated, Started
 from splitbrain.systems.sql.session import Connection
 from splitbrain.systems.sql.table import Dialect
@@ -60,10 +61,6 @@ class Replicas(Replicated):
     """The first node's server is the primary.
 
     Args:
-        system: what runs.
-        spec: the test.
-        testbed: its nodes.
-        dialect: of their servers.
         connect: opens a connection with a node's own server.
         server: the login for an address.
     """
@@ -89,14 +86,11 @@ class Replicas(Replicated):
         """Start replication, and wait until all replicas have the test's table."""
         replicas = [node for node in self._testbed.nodes if node != self._leader]
         await asyncio.gather(*map(self._follow, replicas))
-        leader = await self._await_connection(self._leader)
-        try:
+        async with closing(await self._await_connection(self._leader)) as leader:
             # Without replicas a semi-synchronous primary would block the first client.
             while (await leader.ask(_REPLICA_COUNT)).rows != [(str(len(replicas)),)]:
                 self.raise_crash()
                 await asyncio.sleep(_POLL_S)
-        finally:
-            await leader.close()
         await super().ready()
         await self._await_table()
 
@@ -170,11 +164,8 @@ class Cluster(Started):
         await self._await_table()
 
     async def _is_synced(self, node: str) -> bool:
-        connection = await self._connect(node)
-        try:
+        async with closing(await self._connect(node)) as connection:
             rows = (await connection.ask(_STATUS)).rows
-        finally:
-            await connection.close()
         status = {str(name).lower(): value for name, value in rows}
         return status == {
             "wsrep_cluster_size": str(len(self._addresses)),

@@ -143,9 +143,8 @@ def create_database(binaries: str, data_path: str, password: str) -> None:
     command += ["--pwfile", "/dev/stdin", "--auth", "scram-sha-256"]
     command += ["--encoding", "UTF8", "--no-sync"]
     subprocess.run(command, input=password.encode(), close_fds=False, check=True)
-    with open(
-        f"{data_path}/new/pg_hba.conf", "a"
-    ) as rules:  # else only this machine may log in
+    # Otherwise only this machine may log in.
+    with open(f"{data_path}/new/pg_hba.conf", "a") as rules:
         rules.writelines(
             f"host {database} {USER} all scram-sha-256\n" for database in _LOGIN_DATABASES
         )

@@ -190,9 +190,8 @@ class Connection:
         That happens when the wait for them is cancelled.  Other databases with this protocol warn of
         other incomplete commits.
         """
-        severity = (
-            notice.severity_nonlocalized or notice.severity
-        )  # PostgreSQL 9.5 has only the latter
+        # PostgreSQL 9.5 has only the latter.
+        severity = notice.severity_nonlocalized or notice.severity
         if severity == "WARNING":
             fields = (notice.sqlstate, notice.message_primary, notice.message_detail)
             self._warnings.append(" ".join(field for field in fields if field))

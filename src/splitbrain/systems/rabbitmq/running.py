@@ -25,6 +25,7 @@ from splitbrain.systems.rabbitmq.settings import (
     refuse_version,
     settings_of,
 )
+from splitbrain.systems.sessions import closing
 
 PASSWORD: Final = "RABBITMQ_DEFAULT_PASS"  # noqa: S105 - a name
 """The environment variable; a broker's container takes it, too."""
@@ -72,9 +73,8 @@ class Cluster(Running):
             while not await self._serves(node):
                 try:
                     self.raise_crash()
-                except (
-                    NodeFailed
-                ):  # perhaps because of a setting that this version does not support
+                except NodeFailed:
+                    # Perhaps because of a setting that this version does not support.
                     log = await self._testbed.nodes[node].log_tail(_LOG_LINES)
                     self._refuse(node, logged_version("\n".join(log)))
                     raise
@@ -202,12 +202,9 @@ class ExistingBrokers(ExistingSystem):
             ) from None
 
     async def _delete(self, endpoint: Endpoint, prefix: str) -> None:
-        session = await self._open(endpoint)
-        try:
+        async with closing(await self._open(endpoint)) as session:
             for queue in sorted(self._ledger.queues):
                 await session.delete(queue)
-        finally:
-            await session.close()
 
 
 async def _versions_of(brokers: Iterable[Broker], ledger: Ledger) -> list[str]:

@@ -253,9 +253,8 @@ class Session:
             deadline = now() + 2 * self._timeout_s
             while (delivery := await self._get(channel, queue)) is not None:
                 deliveries.append(delivery)
-                if (
-                    now() > deadline
-                ):  # stop before the harness's own limit, which would lose the elements
+                if now() > deadline:
+                    # Stop before the harness's own limit, which would lose the elements.
                     await self._acknowledge(channel, deliveries)
                     raise Taken("unfinished", [element for _, element in deliveries])
             await self._acknowledge(channel, deliveries)

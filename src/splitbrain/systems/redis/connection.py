@@ -81,9 +81,8 @@ def outcome(error: RedisError) -> Definite | Undetermined:
     Undetermined('connection-lost: Connection closed by server.')
     """
     message = _SCRIPT_POSITION.sub("", " ".join(str(error).split()))
-    code = (
-        error.status_code or message.partition(" ")[0]
-    )  # redis-py removes only some codes from the text
+    # redis-py removes only some codes from the text.
+    code = error.status_code or message.partition(" ")[0]
     if code in _DEFINITE:
         detail = message if message.startswith(code) else f"{code} {message}"
         return Definite(_DEFINITE[code], detail)
@@ -99,14 +98,7 @@ async def connected(
     database: int = 0,
     tls: Mapping[str, str | None] | None = None,
 ) -> Connection:
-    """Connect and log in, once.
-
-    Args:
-        address: host:port.
-        password: empty: none.
-        username: empty: the default user.
-        database: its number.
-        tls: redis-py's options for it; None: without.
+    """Connect and log in, once.  ``tls`` has redis-py's TLS options, or is None for no TLS.
 
     Raises:
         RedisError: the server does not answer, or refuses the login.
@@ -134,7 +126,6 @@ class Line:
     A refusal often means that there is a new primary, which ``connect`` then finds.
 
     Args:
-        connect: see ``Open``.
         timeout_s: for all commands that are sent at once, and also for connecting.
         holds: whether a connection is still with the right server; None: always.
     """
@@ -161,9 +152,8 @@ class Line:
             async with asyncio.timeout(self._timeout_s):
                 self._connection = await self._connect()
         except (RedisError, TimeoutError) as error:
-            await asyncio.sleep(
-                _RECONNECT_PAUSE_S
-            )  # else clients would reconnect in a busy loop to a server that is down
+            # Otherwise clients would reconnect in a busy loop to a server that is down.
+            await asyncio.sleep(_RECONNECT_PAUSE_S)
             if isinstance(error, TimeoutError):
                 raise Definite("no-connection", f"within {self._timeout_s:g} s") from None
             failure = outcome(error)

@@ -27,6 +27,7 @@ from splitbrain.systems.redis.connection import (
 )
 from splitbrain.systems.redis.node import PRIMARY
 from splitbrain.systems.redis.session import KvSession, TxnSession
+from splitbrain.systems.sessions import closing
 
 _QUERY_TIMEOUT_S: Final = 0.5
 
@@ -45,9 +46,6 @@ class Started(Running):
     """One server, or a primary and its replicas with sentinels.
 
     Args:
-        system: see ``Running``, like the next two.
-        spec: the test.
-        testbed: where it runs.
         password: of all servers and sentinels.
     """
 
@@ -110,11 +108,8 @@ class Started(Running):
     async def settings(self) -> Mapping[str, str]:
         """The settings of the primary."""
         leader, *_ = await self.primaries() or self._testbed.nodes
-        line = Line(partial(self._open, leader), self._timeout_s)
-        try:
+        async with closing(Line(partial(self._open, leader), self._timeout_s)) as line:
             return await settings_of(line)
-        finally:
-            await line.close()
 
     async def _query(self, node: str, *arguments: str) -> Any:
         """The reply of a node's server or sentinel; None if it does not answer."""
@@ -133,7 +128,6 @@ class Started(Running):
         return KvSession(*await self._lines(node))
 
     async def txn(self, node: str) -> Transactions:
-        """The same for transactions."""
         return TxnSession(*await self._lines(node))
 
     async def _lines(self, node: str) -> tuple[Line, Line | None]:
@@ -237,21 +231,15 @@ class Servers(ExistingSystem):
     async def server_versions(self) -> Sequence[str]:
         versions = []
         for endpoint in self._servers():
-            line = self._line(endpoint)
-            try:
+            async with closing(self._line(endpoint)) as line:
                 [reply] = await line.ask_all([("INFO", "server")])
-            finally:
-                await line.close()
             versions.append(server_name(reply) if isinstance(reply, bytes) else "")
         return versions
 
     async def settings(self) -> Mapping[str, str]:
         """The settings of the first server; all belong to one database."""
-        line = self._line(next(iter(self.endpoints.values())))
-        try:
+        async with closing(self._line(next(iter(self.endpoints.values())))) as line:
             return await settings_of(line)
-        finally:
-            await line.close()
 
     async def txn(self, node: str) -> Transactions:
         """A session of the vocabulary ``txn``."""

@@ -136,7 +136,6 @@ class Redis(DatabaseSystem):
             )
 
     def program(self, spec: TestSpec, node: Node, links: Links) -> Program:
-        """What the node runs."""
         options = RedisOptions.of(spec)
         own_addresses = nodes.Place(server=node.address, sentinel=node.ports["sentinel"])
         sentinels = links.at("sentinel") if len(spec.nodes) > 1 else {}
@@ -189,9 +188,7 @@ def _initial_settings(spec: TestSpec) -> Mapping[str, str]:
 def explanation(settings: Mapping[str, str], *, killed: bool) -> str:
     """Why a server with these settings may lose acknowledged writes; empty if it should not.
 
-    Args:
-        settings: those of the server.
-        killed: whether the server may have been killed.
+    ``killed`` is whether the server may have been killed.
 
     >>> explanation({"replicas": "0", "appendonly": "yes", "appendfsync": "everysec"}, killed=True)
     'with appendfsync=everysec Redis acknowledges writes that are not yet on the disk'

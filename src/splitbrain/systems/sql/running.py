@@ -16,6 +16,7 @@ from splitbrain.errors import Definite, HostError, Undetermined
 from splitbrain.systems import program
 from splitbrain.systems.existing_system import reads_own_node
 from splitbrain.systems.program import ProgramSystem
+from splitbrain.systems.sessions import closing
 from splitbrain.systems.sql.guarantees import isolation_of
 from splitbrain.systems.sql.session import Connection, KvSession, TxnSession
 from splitbrain.systems.sql.table import Dialect, Table
@@ -31,10 +32,6 @@ class _Running(program.Running):
     """See ``contracts.system.RunningSystem``.
 
     Args:
-        system: what runs.
-        spec: the test.
-        testbed: its nodes.
-        dialect: of their servers.
         connect: opens a connection with a node's server.
         places: the address of each node's server for messages, if it is not the node's own.
     """
@@ -62,8 +59,7 @@ class _Running(program.Running):
             HostError: the server refuses the table or the isolation level.
         """
         node = next(iter([*await self.primaries(), *self._addresses]))
-        connection = await self._connect(node)
-        try:
+        async with closing(await self._connect(node)) as connection:
             await self._execute(
                 connection,
                 self._table.make,
@@ -77,8 +73,6 @@ class _Running(program.Running):
                     f"{self._addresses[node]}: no transaction begins at isolation={self._isolation}",
                     "choose another level by --option isolation",
                 )
-        finally:
-            await connection.close()
 
     async def _execute(
         self, connection: Connection, statements: Sequence[str], problem: str, remedy: str
@@ -99,7 +93,6 @@ class _Running(program.Running):
         return KvSession(await self._connect(node), self._table)
 
     async def txn(self, node: str) -> Transactions:
-        """The same for transactions."""
         return await TxnSession(
             partial(self._connect, node), self._table, self._isolation
         ).open()
@@ -112,12 +105,9 @@ class _Running(program.Running):
             {address: node for node, address in self._addresses.items()} if statement else {}
         )
         for node in nodes.values():
-            connection = await self._connect_to_node(node)
-            try:
+            async with closing(await self._connect_to_node(node)) as connection:
                 for name, value in (await connection.ask(statement)).rows:
                     values.setdefault(str(name), {})[str(value)] = None
-            finally:
-                await connection.close()
         return {name: "|".join(node_values) for name, node_values in values.items()}
 
     def _server_addresses(self) -> Iterable[str]:
@@ -129,11 +119,8 @@ class _Running(program.Running):
         if versions or not dialect.version:
             return versions
         for node in {address: node for node, address in self._addresses.items()}.values():
-            connection = await self._connect_to_node(node)
-            try:
+            async with closing(await self._connect_to_node(node)) as connection:
                 text = str((await connection.ask(dialect.version)).rows[0][0])
-            finally:
-                await connection.close()
             if dialect.server_name is not None:
                 versions.append(dialect.server_name(text))
             else:
@@ -158,8 +145,9 @@ class _Running(program.Running):
                 )
 
     async def _has_table(self, node: str) -> bool:
-        session = KvSession(await self._connect_to_node(node), self._table)
-        try:
+        async with closing(
+            KvSession(await self._connect_to_node(node), self._table)
+        ) as session:
             for _ in range(int(_REPLICATION_TIMEOUT_S / _POLL_S)):
                 try:
                     await session.get("ready")
@@ -168,8 +156,6 @@ class _Running(program.Running):
                 else:
                     return True
             return False
-        finally:
-            await session.close()
 
 
 class Started(_Running):
@@ -225,11 +211,8 @@ class ExistingServers(_Running):
             HostError: it could not be dropped.
         """
         try:
-            connection = await self._connect(next(iter(self._addresses)))
-            try:
+            async with closing(await self._connect(next(iter(self._addresses)))) as connection:
                 await connection.ask(self._table.drop)
-            finally:
-                await connection.close()
         except (Definite, Undetermined) as error:
             raise HostError(
                 f"the test could not drop its table; drop it yourself by {self._table.drop}: "

@@ -115,7 +115,6 @@ class TxnSession(WithoutTimestamps):
 
     Args:
         connect: opens a connection; a lost one is replaced before the next transaction.
-        table: where the keys are.
         isolation: the level, such as ``read-committed``.
     """
 

@@ -20,7 +20,6 @@ class Dialect(msgspec.Struct, frozen=True, kw_only=True):
     Attributes:
         system: the database, for messages.
         rights: the privileges that the test needs, for messages.
-        table: the table's name.
         make: the statements for it: its key ``k``, in the order of characters, and the text ``v``.
         drop: the statement that removes it.
         begin: the statements that begin a transaction; {} stands for its isolation level.
@@ -49,7 +48,6 @@ class Table:
     """The statements on the test's table.
 
     Args:
-        dialect: of the database.
         place: the table's schema, whose name is unique.
     """
 

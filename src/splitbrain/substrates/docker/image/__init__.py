@@ -362,9 +362,7 @@ class Built(msgspec.Struct, frozen=True):
     """The result of a build.
 
     Attributes:
-        image: the image.
         steps: what was done, each with its seconds; none when the image was up to date.
-        seconds: total time.
     """
 
     image: ImageInfo

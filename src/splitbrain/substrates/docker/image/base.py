@@ -39,7 +39,6 @@ class Step(msgspec.Struct, frozen=True):
 
     Attributes:
         name: ``base``, ``wheels``, ``build``, or ``note`` for a message to the user.
-        words: its description.
         seconds: how long it took; None at its beginning, and for a note.
     """
 

@@ -37,9 +37,8 @@ def connect() -> DockerClient:
         # If it cannot connect, the package does not close its socket.
         warnings.simplefilter("ignore", ResourceWarning)
         try:
-            client = docker.from_env(
-                timeout=_CONNECT_TIMEOUT_S
-            )  # this already asks for the API version
+            # This already asks for the API version.
+            client = docker.from_env(timeout=_CONNECT_TIMEOUT_S)
             client.api.timeout = _TIMEOUT_S
         except Exception as error:  # noqa: BLE001 - over ssh:// each layer has errors of its own
             problem = _unreachable(url, error)

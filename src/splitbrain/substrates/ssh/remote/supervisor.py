@@ -136,7 +136,6 @@ def release(lock_directory: str) -> str:
 
 
 def write_atomically(path: str, text: str) -> None:
-    """Write a file atomically."""
     with open(path + ".new", "w", encoding="utf-8") as file:
         file.write(text)
     os.rename(path + ".new", path)
@@ -300,13 +299,11 @@ class Supervisor:
         return {}
 
     def freeze(self, request: Request) -> Request:
-        """Stop all processes."""
         if self.program is not None:
             self.program.tree.freeze()
         return {}
 
     def thaw(self, request: Request) -> Request:
-        """Let all processes continue."""
         if self.program is not None:
             self.program.tree.thaw()
         return {}
