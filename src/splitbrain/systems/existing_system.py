@@ -40,8 +40,8 @@ class ReplicationOptions(Options, owner="mysql, postgres"):
     replication: Literal["synchronous", "asynchronous", "semi-synchronous", "galera"] | None = (
         option(
             None,
-            "How commits are replicated between several nodes.  PostgreSQL supports synchronous (its "
-            "default) and asynchronous.  MariaDB supports asynchronous (its default), semi-synchronous "
+            "How commits are replicated between several nodes. PostgreSQL supports synchronous (its "
+            "default) and asynchronous. MariaDB supports asynchronous (its default), semi-synchronous "
             "and galera.",
         )
     )

@@ -33,8 +33,8 @@ class NatsOptions(Options, owner="nats"):
     storage: Literal["file", "memory"] = option("file", "Where NATS keeps its streams.")
     sync_interval: str | None = option(
         None,
-        "When NATS syncs acknowledged messages: always, or at an interval such as 10s.  The server's "
-        "default is 2m.  This option requires NATS 2.10.",
+        "When NATS syncs acknowledged messages: always, or at an interval such as 10s. The server's "
+        "default is 2m. This option requires NATS 2.10.",
     )
 
 

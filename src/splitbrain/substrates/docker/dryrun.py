@@ -32,6 +32,7 @@ from splitbrain.substrates.addresses import (
     free_subnets,
     further_ports,
     gateway_of,
+    split_address,
 )
 from splitbrain.substrates.agent.firewall import State, chains_of, restore_text
 from splitbrain.substrates.docker.engine import labels, object_name
@@ -348,7 +349,7 @@ def _create(node: DryNode, program: Program, testbed: DryTestbed) -> str:
             for name, value in labels(LABEL, node.name).items()
             for word in ("--label", f"{name}={value}")
         ),
-        *("--network", object_name(LABEL), "--ip", node.address.partition(":")[0]),
+        *("--network", object_name(LABEL), "--ip", split_address(node.address)[0]),
         *(word for source, to in binds.items() for word in ("--volume", f"{source}:{to}")),
         *(("--memory", str(options.memory_limit)) if options.memory_limit else ()),
         *(("--cpus", f"{options.cpus:g}") if options.cpus else ()),

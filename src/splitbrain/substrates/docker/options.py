@@ -29,7 +29,7 @@ class DockerOptions(PortOptions, owner="docker"):
     )
     packets: Literal["auto", "host", "container"] = option(
         "auto",
-        "Where the agents that inject link faults run: on the host, or in helper containers.  "
+        "Where the agents that inject link faults run: on the host, or in helper containers. "
         "With auto they run on the host if the user is root.",
     )
     compose: str = option(

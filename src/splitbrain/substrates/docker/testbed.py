@@ -18,6 +18,7 @@ from splitbrain.substrates.addresses import (
     further_ports,
     gateway_of,
     routes,
+    split_address,
 )
 from splitbrain.substrates.docker.engine import RUN, Engine, EngineEvents, labels, object_name
 from splitbrain.substrates.docker.image import Step, ensure_image, image_tag
@@ -201,8 +202,7 @@ class CreatedTestbed(DockerTestbed[CreatedContainer]):
             files=str(files),
             data=self.files.data(name),
             published={
-                int(at.rpartition(":")[2]): reserved.number
-                for at, reserved in published.items()
+                split_address(at)[1]: reserved.number for at, reserved in published.items()
             },
         )
         return CreatedContainer(name, paths, self, settings)

@@ -30,6 +30,7 @@ from splitbrain.contracts.testbed import LinkCount, RunInfo
 from splitbrain.contracts.topology import distance_ms, jitter_ms, site_of
 from splitbrain.env.random import Random
 from splitbrain.errors import UnknownName, Unsupported
+from splitbrain.substrates.addresses import split_address
 from splitbrain.substrates.local.probes import BareProbes, probe_client, probe_link
 from splitbrain.substrates.proxy import Counts, Flow, LinkSpec, LinkState
 from splitbrain.substrates.proxy.client import Proxies
@@ -358,7 +359,7 @@ async def open_site_proxies(
     }
     names = {route: f"{route[0]}->{route[1]}" for route in delays}
     specs = [
-        LinkSpec(name=name, port=int(addresses[route[1]].rpartition(":")[2]))
+        LinkSpec(name=name, port=split_address(addresses[route[1]])[1])
         for route, name in names.items()
     ]
     ports = await proxies.open(specs, 0)

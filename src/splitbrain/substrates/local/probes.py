@@ -36,6 +36,7 @@ from collections.abc import AsyncIterator, Iterator
 
 import msgspec
 
+from splitbrain.substrates.addresses import split_address
 from splitbrain.substrates.real.node import RealNode
 from splitbrain.substrates.real.process import ProcessHost
 from splitbrain.substrates.real.testbed import HOST
@@ -191,7 +192,7 @@ async def probe_client(
     """
     if node.host.program_state() != "running":
         return ClientProbe(None, None)
-    node_port = int(node.address.rpartition(":")[2])
+    node_port = split_address(node.address)[1]
     old_peers = {connection.peer_port for connection in _connections_of(node_port)}
     ping = _Ping(nonce)
     async with ping.connected(port or node_port, timeout_s):
@@ -520,4 +521,4 @@ def _is_running(node: Node) -> bool:
 
 
 def _port_of(node: Node) -> int:
-    return int(node.address.rpartition(":")[2])
+    return split_address(node.address)[1]

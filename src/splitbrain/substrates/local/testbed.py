@@ -43,7 +43,7 @@ _PROXY_FAULTS = (Fault.PARTITION, Fault.ONE_WAY, Fault.DELAY, Fault.RATE, Fault.
 
 class LocalOptions(RealOptions, owner="local"):
     proxies: bool = option(
-        True, "Connect the nodes through proxies.  Link faults are not possible without them."
+        True, "Connect the nodes through proxies. Link faults are not possible without them."
     )
     clients: Literal["cut"] | None = option(
         None, "Connect the clients through proxies too, so that their links can have faults."
@@ -55,7 +55,7 @@ class LocalOptions(RealOptions, owner="local"):
     )
     port_base: int | None = option(
         None,
-        "Port of the first node; the other nodes get the following ports.  By default any free "
+        "Port of the first node; the other nodes get the following ports. By default any free "
         "ports are used.",
         between=(1024, 65535),
     )

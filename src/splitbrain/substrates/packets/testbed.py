@@ -15,7 +15,7 @@ from typing import TypeVar
 from splitbrain.contracts.fault import Fault
 from splitbrain.contracts.option import option
 from splitbrain.contracts.testbed import RunInfo
-from splitbrain.substrates.addresses import PORT
+from splitbrain.substrates.addresses import PORT, split_address
 from splitbrain.substrates.packets.client import AGENT_ARGV, Agent, missing_faults
 from splitbrain.substrates.packets.net import PacketNet
 from splitbrain.substrates.real.node import Host
@@ -58,7 +58,7 @@ def missing_link_faults() -> Mapping[Fault, str]:
 class PortOptions(RealOptions, owner="docker, ssh"):
     port: int | None = option(
         None,
-        f"Port on which the nodes listen.  The default is {PORT} on SSH hosts, and the exposed "
+        f"Port on which the nodes listen. The default is {PORT} on SSH hosts, and the exposed "
         "port for existing containers.",
         between=(0, 65_535),
     )
@@ -72,7 +72,7 @@ class PacketHost(Host):
     @property
     def ip(self) -> str:
         """The source address of its packets."""
-        return self.paths.address.rpartition(":")[0]
+        return split_address(self.paths.address)[0]
 
     @property
     @abc.abstractmethod

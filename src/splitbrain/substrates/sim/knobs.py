@@ -23,25 +23,25 @@ _MILLISECONDS = (0.0, 60_000.0)
 class KnobOptions(Options, owner="sim"):
     sim_delay_ms: float | None = option(
         None,
-        "Minimum delay of a simulated message, in milliseconds.  By default the seed chooses it.",
+        "Minimum delay of a simulated message, in milliseconds. By default the seed chooses it.",
         between=_MILLISECONDS,
     )
     sim_jitter_ms: float | None = option(
         None,
-        "Maximum random delay that is added to a simulated message, in milliseconds.  By default "
+        "Maximum random delay that is added to a simulated message, in milliseconds. By default "
         "the seed chooses it.",
         between=_MILLISECONDS,
     )
     sim_fsync_ms: float | None = option(
         None,
-        "Minimum duration of a simulated fsync, in milliseconds; up to as much is added at random.  "
+        "Minimum duration of a simulated fsync, in milliseconds; up to as much is added at random. "
         "By default the seed chooses it.",
         between=_MILLISECONDS,
     )
     sim_order: Literal["time", "shuffled"] | None = option(
         None,
-        "Order of simulated events.  With shuffled, times are rounded to 1 ms and simultaneous "
-        "events are shuffled, except the messages of one link.  By default the seed chooses it.",
+        "Order of simulated events. With shuffled, times are rounded to 1 ms and simultaneous "
+        "events are shuffled, except the messages of one link. By default the seed chooses it.",
     )
 
 

@@ -235,7 +235,7 @@ class SshOptions(PortOptions, owner="ssh"):
     )
     remote_dir: str = option(
         "",
-        "Directory on the hosts in which the run's directory is created.  The default is /tmp.",
+        "Directory on the hosts in which the run's directory is created. The default is /tmp.",
     )
 
     def validate(self, spec: TestSpec) -> None:

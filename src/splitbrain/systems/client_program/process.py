@@ -105,7 +105,7 @@ class ClientProcess:
         try:
             async with asyncio.timeout(timeout_s):
                 while (reply := await self._read_reply(request)).answers != self._requests:
-                    # Otherwise it is a late reply to an earlier request.
+                    # A late reply to an earlier request is skipped.
                     if reply.answers not in range(1, self._requests):
                         raise HarnessError(
                             f"client program: {request.type} has msg_id {self._requests}, but its "

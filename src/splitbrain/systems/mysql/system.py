@@ -91,7 +91,7 @@ class MySqlOptions(ReplicationOptions, owner="mysql"):
     innodb_snapshot_isolation: Literal["on", "off"] | None = option(
         None,
         "With on, servers that the test starts reject changes to rows that are newer than the "
-        "transaction's snapshot.  The server's default is on since MariaDB 11.6.",
+        "transaction's snapshot. The server's default is on since MariaDB 11.6.",
     )
     wsrep_sync_wait: int = option(
         0,
@@ -101,14 +101,14 @@ class MySqlOptions(ReplicationOptions, owner="mysql"):
     )
     innodb_flush_log_at_trx_commit: int | None = option(
         None,
-        "When servers that the test starts flush their log.  With 1, the server's default, they sync "
-        "each commit.  With 2 they sync once a second, so a power loss may lose commits.  With 0 "
+        "When servers that the test starts flush their log. With 1, the server's default, they sync "
+        "each commit. With 2 they sync once a second, so a power loss may lose commits. With 0 "
         "they also write only once a second.",
         between=(0, 2),
     )
     log_bin: Literal["on", "off"] = option(
         "off",
-        "Whether servers that the test starts write the binary log.  Without it, other clients may "
+        "Whether servers that the test starts write the binary log. Without it, other clients may "
         "read a commit that a kill can still lose.",
     )
 

@@ -40,7 +40,7 @@ halt().
 class RabbitOptions(Options, owner="rabbitmq"):
     queue_type: Literal["quorum", "classic"] = option(
         "quorum",
-        "Type of the queues.  Classic queues are mirrored if the test starts the cluster.",
+        "Type of the queues. Classic queues are mirrored if the test starts the cluster.",
     )
     partition_handling: Literal["pause_minority", "autoheal", "ignore"] = option(
         "pause_minority",

@@ -36,8 +36,8 @@ _NOT_CAUSED_BY_LOSS: Final = frozenset({
 class RedisOptions(FailoverOptions, owner="redis"):
     appendfsync: Literal["always", "everysec", "no"] = option(
         "everysec",
-        "When Redis syncs its append-only file.  Only with always is a write on disk before it is "
-        "acknowledged.  With the other values a kill may lose writes.",
+        "When Redis syncs its append-only file. Only with always is a write on disk before it is "
+        "acknowledged. With the other values a kill may lose writes.",
     )
     min_replicas_to_write: int = option(
         0, "The primary rejects writes if it has fewer than this many replicas."
