@@ -175,6 +175,7 @@ _FORMER_PACKAGES = frozenset(
         "commands.drill",
         "commands.experiment",
         "commands.hunt",
+        "substrates.netns",
         "substrates.wheels",
     )
 )

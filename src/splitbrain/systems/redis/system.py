@@ -7,13 +7,14 @@ from collections.abc import Mapping
 from typing import Final, Literal
 
 from splitbrain.contracts.fault import DISK_FAULTS, Fault, Limit
-from splitbrain.contracts.option import MOST, option, words_of
+from splitbrain.contracts.option import MOST, option
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import RunningSystem
 from splitbrain.contracts.testbed import Links, Node, Program, Testbed
 from splitbrain.env import Pacer
 from splitbrain.env.random import Random
 from splitbrain.errors import RequestError
+from splitbrain.nemesis.rotation import RotationOptions
 from splitbrain.systems.endpoints import has_endpoints
 from splitbrain.systems.existing_system import (
     DatabaseSystem,
@@ -85,7 +86,7 @@ class Redis(DatabaseSystem):
         faults = {Fault.CLIENT_LINKS, Fault.DISK_SLOW}
         crashes = {Fault.KILL, Fault.OOM}
         if len(spec.nodes) > 1:
-            if words_of(spec.options.get("targets", "")) == ("follower",):
+            if RotationOptions.of(spec).targets == ("follower",):
                 faults |= crashes | {Fault.PAUSE, Fault.CPU}
         else:
             faults |= {Fault.PAUSE, Fault.CPU}
