@@ -18,7 +18,7 @@ from splitbrain.errors import RequestError
 from splitbrain.nemesis.rotation import RotationOptions
 from splitbrain.runner.catalog import Catalog, further_nodes, inside_model, make_system, resolve
 from splitbrain.substrates.docker.options import DockerOptions
-from splitbrain.substrates.ssh.options import SshOptions
+from splitbrain.substrates.ssh.hosts import SshOptions
 from splitbrain.systems.endpoints import addresses_in
 
 
