@@ -8,7 +8,7 @@ from typing import Any
 from splitbrain.substrates.docker import image
 from splitbrain.substrates.docker.image.base import OnStep
 from splitbrain.substrates.wheels import NODES
-from splitbrain.systems.minitikv.kubernetes.image import OPERATOR_VARIANT
+from splitbrain.systems.minitikv.operator_image import OPERATOR_VARIANT
 
 
 def default_tag(packages: Iterable[str] = (), *, operator: bool = False) -> str:

@@ -51,7 +51,7 @@ def build(
     """Build the image from this splitbrain, unless it is up to date."""
     from splitbrain.substrates.docker.image import timed_build
     from splitbrain.substrates.wheels import NODES
-    from splitbrain.systems.minitikv.kubernetes.image import OPERATOR_VARIANT
+    from splitbrain.systems.minitikv.operator_image import OPERATOR_VARIANT
 
     result = timed_build(
         base=base,

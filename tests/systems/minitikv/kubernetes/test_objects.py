@@ -20,7 +20,6 @@ from splitbrain.cluster.messages.region import Peer, Region
 from splitbrain.cluster.node import NodeConfig
 from splitbrain.substrates.wheels import read_source
 from splitbrain.systems.minitikv.kubernetes import objects
-from splitbrain.systems.minitikv.kubernetes.image import OPERATOR_VARIANT
 from splitbrain.systems.minitikv.kubernetes.manifests import MODULE
 from splitbrain.systems.minitikv.kubernetes.objects import write_time
 from splitbrain.systems.minitikv.kubernetes.observed import NodeStatus, observe
@@ -31,6 +30,7 @@ from splitbrain.systems.minitikv.kubernetes.resource import (
 )
 from splitbrain.systems.minitikv.kubernetes.rollout import next_step
 from splitbrain.systems.minitikv.kubernetes.status import status_of
+from splitbrain.systems.minitikv.operator_image import OPERATOR_VARIANT
 from splitbrain.systems.minitikv.reconcile.spec import InvalidSpec
 
 NOW = datetime(2026, 1, 1, tzinfo=UTC)

@@ -24,9 +24,9 @@ from splitbrain.cluster import connect
 from splitbrain.cluster.connection import delete_versions
 from splitbrain.errors import SplitbrainError
 from splitbrain.substrates.docker import image as images
-from splitbrain.systems.minitikv.kubernetes.image import OPERATOR_VARIANT
 from splitbrain.systems.minitikv.kubernetes.manifests import manifests
 from splitbrain.systems.minitikv.kubernetes.resource import definition
+from splitbrain.systems.minitikv.operator_image import OPERATOR_VARIANT
 from tests.cluster.rpc.processes import find_port
 from tests.systems.minitikv.kubernetes.control_plane import (
     ControlPlane,
