@@ -135,12 +135,16 @@ class SystemFaults:
         shapes: additional shapes of partitions, each with the role that it isolates.
         wave_faults: the faults that ``--nemesis all`` adds when faults come in waves.
         sampled_faults: the faults of which it then adds a few, chosen by the seed.
+        hunt_weights: how much more often than others a hunt draws some of the system's own faults.
+        election_moment: the trigger point that a node reaches when it has won an election.
     """
 
     roles: ClassVar[tuple[str, ...]] = ()
     shapes: ClassVar[Mapping[str, str]] = {}
     wave_faults: ClassVar[tuple[str, ...]] = ()
     sampled_faults: ClassVar[tuple[str, ...]] = ("client-net",)
+    hunt_weights: ClassVar[Mapping[str, int]] = {}
+    election_moment: ClassVar[str] = ""
 
     def missing(self, spec: TestSpec, system: System) -> str | None:
         """Why a test cannot use ``roles`` and ``shapes``, as text that follows their name, or None."""
@@ -149,6 +153,14 @@ class SystemFaults:
     def unsuitable(self, spec: TestSpec) -> Collection[str]:
         """The faults that a hunt leaves out, although the test could have them."""
         return ()
+
+    def hunt_shapes(self, spec: TestSpec) -> Sequence[str]:
+        """Additional values of the option ``shapes`` from which a hunt draws."""
+        return ()
+
+    def must_recover(self, spec: TestSpec) -> bool:
+        """Whether a hunt may require all replicas to catch up after the last fault."""
+        return True
 
     def is_busy(self, status: Mapping[str, Any]) -> bool:
         """Whether the node that reports this status has the role ``busy``."""

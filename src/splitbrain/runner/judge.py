@@ -72,7 +72,8 @@ def expectation(parts: Parts) -> Expectation:
         if nemesis.members or name in parts.catalog.families
         for fault in nemesis.faults
     }
-    options = parts.catalog.spec_for_builtins(spec).options
+    visible_spec = parts.catalog.spec_for_builtins(spec)
+    options, rotation = RunOptions.of(visible_spec), RotationOptions.of(visible_spec)
     functions, workers = workload.functions, frozenset(range(spec.concurrency))
     if spec.operations:  # the run calls these and no others
         scripted = {operation.f for operation in spec.operations}
@@ -82,7 +83,7 @@ def expectation(parts: Parts) -> Expectation:
         functions=functions,
         answers=workload.answers | {UNDECODABLE},
         faults=spec.nemesis,
-        required=RotationOptions.of(options).required,
+        required=rotation.required,
         awaited=frozenset(name for name, fault in faults.injectors.items() if fault.slowness),
         scheduled=tuple(
             dict.fromkeys(
@@ -94,14 +95,14 @@ def expectation(parts: Parts) -> Expectation:
         left_out=left_out_counts(spec.left_out),
         packages=packages,
         recovery_s=3 * system.election_timeout_s(spec),
-        answered_share=float(options.get("answered-share", 0.9)),
-        unproven_share=float(options.get("unproven-share", 0.2)),
+        answered_share=options.answered_share,
+        unproven_share=options.unproven_share,
         concurrency=spec.concurrency,
         workers=workers,
-        ends=bool(options.get("require-recovery", False)),
+        ends=options.require_recovery,
         nodes=spec.nodes,
         bound=bool(system.bound),
-        waves=RotationOptions.of(options).in_waves,
+        waves=rotation.in_waves,
     )
 
 

@@ -39,6 +39,7 @@ from splitbrain.campaigns.shrink.spec import (
     without_node,
 )
 from splitbrain.checkers.bands import phase_marks
+from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.contracts.spec import ScriptedOperation, TestSpec
 from splitbrain.errors import CannotError, SplitbrainError
 from splitbrain.history.op import NEMESIS
@@ -386,11 +387,8 @@ class Search:
 
     def drop_options(self) -> None:
         """Leave out options, which then have their defaults."""
-        check_option = [name for name in self.spec.options if name == _CHECK]
         names = _droppable_options(self.spec)
-        minimize(
-            names, lambda kept: self.try_spec(with_options(self.spec, (*check_option, *kept)))
-        )
+        minimize(names, lambda kept: self.try_spec(with_options(self.spec, (_CHECK, *kept))))
 
     def simplify(self) -> None:
         """Make the small test easier to read."""
@@ -409,7 +407,8 @@ class Search:
         self.try_spec(with_plain_faults(self.spec))
         self.drop_links()
         self.try_spec(replace(self.spec, time_limit_s=_TIME_LIMIT_S, rate_hz=_DEFAULT.rate_hz))
-        self.try_spec(replace(self.spec, options={**self.spec.options, "recovery-seconds": 0}))
+        options = {**self.spec.options, **RunOptions.named(recovery_seconds=0)}
+        self.try_spec(replace(self.spec, options=options))
 
 
 def _droppable_options(spec: TestSpec) -> Sequence[str]:

@@ -17,7 +17,7 @@ from splitbrain.contracts.system import System
 from splitbrain.contracts.test import World
 from splitbrain.nemesis.targets import REPLY_TIMEOUT_S, SystemFaults, ask_all
 from splitbrain.systems.minitikv.node_roles import has_pd
-from splitbrain.systems.minitikv.options import PdOptions
+from splitbrain.systems.minitikv.options import PdOptions, StoreOptions
 
 
 class Region(msgspec.Struct, frozen=True, kw_only=True):
@@ -134,6 +134,15 @@ class MinitikvFaults(SystemFaults):
         "gc",
         "pd-transfer",
     )
+    hunt_weights: ClassVar[Mapping[str, int]] = {
+        "transfer": 2,
+        "merge": 8,
+        "split": 6,
+        "move-peer": 6,
+        "change-members": 8,
+        "unplanned-change": 8,
+    }
+    election_moment = "raft-elected"
 
     def missing(self, spec: TestSpec, system: System) -> str | None:
         if "pd-transfer-leader" not in system.admin_actions:
@@ -146,6 +155,14 @@ class MinitikvFaults(SystemFaults):
         if replicas == 1:
             return ("replace-store", "transfer", "shuffle-leaders", "evict-leader")
         return ("replace-store",) if replicas == 2 else ()
+
+    def hunt_shapes(self, spec: TestSpec) -> Sequence[str]:
+        return ("isolate-pd-leader,isolate-pds,isolate-leader",) if has_pd(spec) else ()
+
+    def must_recover(self, spec: TestSpec) -> bool:
+        """A slow store may never catch up if regions are merged up to the size at which they split."""
+        split_keys = StoreOptions.given(spec).split_keys
+        return split_keys is None or (PdOptions.given(spec).merge_keys or 0) < split_keys
 
     def is_busy(self, status: Mapping[str, Any]) -> bool:
         """Whether a node is in an election, a leader transfer, a merge or a change of peers.
