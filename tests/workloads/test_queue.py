@@ -16,8 +16,8 @@ from splitbrain.env.random import Random
 from splitbrain.errors import Definite, Undetermined
 from splitbrain.history.op import Op
 from splitbrain.workloads.queue import QueueClient, queue
-from tests.transactions.memory import pause
-from tests.transactions.stage import run_workload
+from tests.checkers.transactions.memory import pause
+from tests.workloads.stage import run_workload
 
 
 class Queues:

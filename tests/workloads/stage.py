@@ -15,8 +15,7 @@ from splitbrain.harness.generator.lift import lift
 from splitbrain.harness.interpreter import Interpreter, Invoke
 from splitbrain.history.history import History
 from splitbrain.history.op import Op
-
-from .memory import Database
+from tests.checkers.transactions.memory import Database
 
 
 def run_workload(

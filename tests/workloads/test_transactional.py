@@ -24,9 +24,8 @@ from splitbrain.workloads.snapshots import snapshot_reads, versioned
 from splitbrain.workloads.txn_micros import append, mini, txn_kv, wr
 from splitbrain.workloads.txn_set import txn_set
 from splitbrain.workloads.write_skew import write_skew
-
-from .memory import Database
-from .stage import run_workload
+from tests.checkers.transactions.memory import Database
+from tests.workloads.stage import run_workload
 
 MAKERS = {
     "append": append,
