@@ -344,7 +344,7 @@ def test_a_set_may_be_asked_for_less(linearizable: bool, verdict: str) -> None:
     [
         ("promise", "eventuall", "one of linearizable, bounded-staleness, eventual is needed"),
         ("promise", True, "one of linearizable, bounded-staleness, eventual is needed"),
-        ("linearizable", 1, "one of true, false is needed"),
+        ("linearizable", 2, "one of true, false is needed"),
         ("tries", 0, "a whole number from 1"),
         ("staleness-bound", -1, "a number from 0"),
         ("converge-seconds", "soon", "a number from 0"),

@@ -181,7 +181,7 @@ _SHOWN_MAX = 200
 def result_problems(result: Any, history: History) -> tuple[str, ...]:
     """The points in which ``result`` breaks the contract of ``Checker.check``.
 
-    All problems are reported at once, so that the author of a plug-in can fix them together.
+    All problems are reported at once, so that the author of a plugin can fix them together.
 
     >>> result_problems(Result(verdict="invalid", summary="bad"), History())
     ('invalid without an anomaly: say what should not have happened',)

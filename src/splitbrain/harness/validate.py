@@ -374,7 +374,7 @@ class MistakeDetector:
 
     A misspelt method or a wrong SQL statement fails at every call, and looks to the checkers like a
     system that never answers.  So exceptions that indicate a programming error are recorded with the
-    line of the plug-in that caused them.  Once it is certain that a function always fails there, the
+    line of the plugin that caused them.  Once it is certain that a function always fails there, the
     run ends with a message like this:
 
         client.py:18: AttributeError: 'Redis' object has no attribute 'gett'; each of 10 calls ...

@@ -370,7 +370,7 @@ class Inspection:
                         self.breach("I9", text + replica.node, key, *ops, kind=kind)
 
     def _check_replicas(self) -> None:
-        """I11: the replicas of each region at one applied index, compared with the first."""
+        """I11: the replicas of each range of keys at one applied index, compared with the first."""
         groups: dict[tuple[int, int], list[Replica]] = {}
         for replica in self.replicas:
             groups.setdefault((replica.part.region, replica.part.applied), []).append(replica)
