@@ -395,11 +395,11 @@ _LINE_START: Final = r"(?:\A|(?<=\n)(?!\Z))"
 _CLASSES: Final = frozenset(rf"\{letter}" for letter in "dDwWsS")
 
 
-def compile_pattern(pattern: Any, options: Any = MISSING) -> Callable[[str], bool]:
+def compile_pattern(pattern: Any, letters: Any = MISSING) -> Callable[[str], bool]:
     """A function that reports whether a string contains a match."""
-    if options is MISSING:
+    if letters is MISSING:
         is_regex = isinstance(pattern, bson.Regex)
-        pattern, options = (
+        pattern, letters = (
             (pattern.pattern, regex_flags(pattern)) if is_regex else (pattern, "")
         )
     elif isinstance(pattern, bson.Regex) and not pattern.flags:
@@ -411,18 +411,18 @@ def compile_pattern(pattern: Any, options: Any = MISSING) -> Callable[[str], boo
     ):
         expected = f"a pattern of up to {_PATTERN_BYTES_MAX} bytes, with its options given once"
         raise bad_operand("$regex", pattern, expected)
-    if type(options) is not str or not set(options) <= set(_FLAGS):
-        raise bad_operand("$options", options, f"the letters {', '.join(_FLAGS)}")
+    if type(letters) is not str or not set(letters) <= set(_FLAGS):
+        raise bad_operand("$options", letters, f"the letters {', '.join(_FLAGS)}")
     if inline := re.match(r"\(\?([imsx]+)\)", pattern):
-        pattern, options = pattern[inline.end() :], options + inline[1]
+        pattern, letters = pattern[inline.end() :], letters + inline[1]
     try:
-        flags = sum(_FLAGS[letter] for letter in set(options))
-        compiled = re.compile("".join(_translate(pattern, options)), flags)
+        flags = sum(_FLAGS[letter] for letter in set(letters))
+        compiled = re.compile("".join(_translate(pattern, letters)), flags)
     except re.error as error:
         raise Unsupported(f"the regular expression {pattern!r:.80}", error.msg) from None
 
     def check_case(text: str) -> None:
-        if "i" in options and (letter := _IRREGULAR_CASE.search(text)):
+        if "i" in letters and (letter := _IRREGULAR_CASE.search(text)):
             raise Unsupported(f"a case-insensitive match with the letter {letter[0]!r}")
 
     def search(text: str) -> bool:
@@ -433,12 +433,12 @@ def compile_pattern(pattern: Any, options: Any = MISSING) -> Callable[[str], boo
     return search
 
 
-def _translate(pattern: str, options: str) -> Iterator[str]:
+def _translate(pattern: str, letters: str) -> Iterator[str]:
     if pattern.count("(") > _GROUPS_MAX:
         raise re.error(f"it has more than {_GROUPS_MAX} groups")
     position, previous = 0, "open"
     while position < len(pattern):
-        if "x" in options and (blank := re.match(r"\s+|#.*", pattern[position:])):
+        if "x" in letters and (blank := re.match(r"\s+|#.*", pattern[position:])):
             if not blank[0].isascii() or re.search("[\x1c-\x1f]", blank[0]):
                 raise re.error("the option x requires ASCII spaces and comments")
             position += blank.end()
@@ -449,7 +449,7 @@ def _translate(pattern: str, options: str) -> Iterator[str]:
         position, previous = token.end(), str(token.lastgroup)
         if previous == "set":
             yield _translate_set(token[0])
-        elif token[0] == "^" and "m" in options:
+        elif token[0] == "^" and "m" in letters:
             yield _LINE_START
         else:
             yield _TRANSLATIONS.get(token[0], token[0])

@@ -255,9 +255,9 @@ def _check_index_names(pipeline: Sequence[Document]) -> None:
     for stage in pipeline:
         names.update(stage.get("$project", ()))
         if unwind := stage.get("$unwind"):
-            options = unwind if isinstance(unwind, dict) else {"path": unwind}
-            names.add(options["path"][1:])
-            if options.get("includeArrayIndex") in {name.partition(".")[0] for name in names}:
+            arguments = unwind if isinstance(unwind, dict) else {"path": unwind}
+            names.add(arguments["path"][1:])
+            if arguments.get("includeArrayIndex") in {name.partition(".")[0] for name in names}:
                 raise Unsupported(
                     "includeArrayIndex with the name of a projected or unwound field"
                 )
@@ -370,17 +370,17 @@ def _accumulator(operand: Any) -> Callable[[list[Document]], Any]:
 
 
 def _unwind(operand: Any) -> Stage:
-    options = named_arguments(
+    arguments = named_arguments(
         "$unwind",
         operand if isinstance(operand, dict) else {"path": operand},
         ("path",),
         ("preserveNullAndEmptyArrays", "includeArrayIndex"),
     )
-    text, preserves = options["path"], options.get("preserveNullAndEmptyArrays", False)
+    text, preserves = arguments["path"], arguments.get("preserveNullAndEmptyArrays", False)
     if type(text) is not str or not text.startswith("$") or not isinstance(preserves, bool):
         raise bad_operand("$unwind", operand, "a path that begins with $, and a boolean option")
     path = parse_path(text[1:])
-    index_name = "includeArrayIndex" in options and field_name(options["includeArrayIndex"])
+    index_name = "includeArrayIndex" in arguments and field_name(arguments["includeArrayIndex"])
 
     def run(documents: list[Document]) -> list[Document]:
         results: list[Document] = []
