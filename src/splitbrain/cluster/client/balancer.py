@@ -54,7 +54,6 @@ class Balancer:
     """The balancer of one client; stores are identified by the names of their nodes.
 
     Args:
-        strategy: see above.
         stream: random numbers for ``random``.
         weights: for ``weighted``; a store without one has 1.
     """

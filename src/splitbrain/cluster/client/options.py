@@ -45,7 +45,6 @@ class ClientOptions(msgspec.Struct, frozen=True, kw_only=True):
         rpc_timeout_s: longest wait for one answer; None: a quarter of op_timeout_s.
         pd_timeout_s: the same for PD.
         budget_s: time that one operation may spend in backoff.
-        backoff: see ``backoff``.
         breaker: what opens a store's circuit breaker, and for how long.
         health_s: interval of health checks for a store whose breaker is open; 0: none.
         balancer: how to choose among several replicas, see ``balancer``.
@@ -95,7 +94,6 @@ class TxnOptions(msgspec.Struct, frozen=True, kw_only=True):
             written since, or a new key has appeared in a scanned range (see ``snapshot``).
         lock_newest: False: a pessimistic transaction locks a key only if nobody has written it since
             the start, else ``write-conflict``.  So it overwrites only values of its snapshot.
-        commit_path: see :data:`CommitPath`.
         lock_ttl_ms: after this time without a heartbeat the locks of a client expire.
         heartbeat_s: interval of heartbeats; None: half of the TTL.  The transaction sends none while it
             waits for the lock of another one, so after the TTL a reader may roll it back.

@@ -70,7 +70,6 @@ class EdgeProxy:
         exchange: delivers a batch to the cluster.
         pacer: the clock for the ages of values.
         new_identity: makes a name that no other queue or process has.
-        options: see :class:`EdgeOptions`.
         log: called with messages for the operator.
         reached: called at each of ``STEPS``.
     """

@@ -98,7 +98,6 @@ _TOO_DEEP, _TOO_LARGE = 15, 10334
 
 
 def document_of(table: Table, row: Row) -> Document:
-    """The row as a document."""
     if not table.columns:
         document: Document = plain(row)
         return document

@@ -174,7 +174,6 @@ class Tables:
     """All tables as one transaction sees them.
 
     Args:
-        txn: the transaction.
         locks: it is pessimistic; else a conflict shows at its commit.
 
     ``put`` and ``delete`` buffer their writes, and ``flush`` passes them to the transaction, so that a
@@ -229,7 +228,6 @@ class Tables:
         return await self._tables_below(_key(b"t"))
 
     async def tables_of(self, database: str) -> list[Table]:
-        """The tables of one database."""
         return await self._tables_below(_key(b"t", database))
 
     async def names(self, database: str) -> list[str]:

@@ -51,7 +51,6 @@ class StoreMeta(msgspec.Struct, frozen=True, array_like=True, gc=False):
         id: never used again.
         node: its logical name in our clusters; empty for one of another system.
         address: host:port for clients of another kind; the wire fills it in where it is empty.
-        state: see there.
         labels: where it stands, as (key, value), such as ("dc", "dc1").
         version: of its program.
     """

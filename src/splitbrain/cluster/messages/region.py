@@ -101,7 +101,6 @@ class Context(msgspec.Struct, frozen=True, array_like=True, gc=False):
         peer_id: id of the region's peer on that store.
         term: not 0 only from a caller that wants StaleCommand when the term has moved on.
         isolation: of transactional reads.
-        replica_read: see there.
         resolved_locks: start timestamps whose locks a read passes over: rolled back, pushed beyond
             the read, or committed after it.
         committed_locks: start timestamps whose locks a read takes for committed before it.

@@ -225,7 +225,6 @@ class TikvService:
     """The gRPC handlers of one store.
 
     Args:
-        call_node: see :data:`CallNode`.
         names: the stores and their ids.
         cluster_id: requests for another cluster are refused.
         serves: types of the requests that the node accepts; all other methods are UNIMPLEMENTED.

@@ -100,7 +100,6 @@ class Store:
         bad_input_log: reports bad input in the node's log.
         failpoints: where a fault may stop the node.
         deadlocks: the lock waits on this store, and the link to the deadlock detector.
-        collector: collects garbage.
         pdlink: the link to the placement driver, if there is one.
     """
 

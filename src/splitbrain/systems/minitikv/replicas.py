@@ -33,7 +33,6 @@ class ReplicaCheck:
     Args:
         testbed: where the stores run.
         nodes: names of the stores, by their ids.
-        pacer: time.
         limit_s: how long to wait for replicas.
         poll_s: the interval between requests.
         growing: the interval grows with the time waited, because replicas may be down for long.

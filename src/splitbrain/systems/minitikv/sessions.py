@@ -67,7 +67,6 @@ class KvSession:
 
     Args:
         client: of this session alone.
-        compare: compares replicas.
         prefix: before each key, if the cluster has other keys, too.
     """
 
@@ -152,10 +151,8 @@ class TxnSession:
     Args:
         client: of this session alone.
         list_parts: lists the content of the regions that the node leads.
-        node: its name.
         lock_ttl_ms: the time to live of a lock whose client is silent.
         limit_s: how long a transaction may last.
-        compare: compares replicas.
         prefix: before each key, if the cluster has other keys, too.
         shared: other sessions use the client too; closing this one leaves it open.
         retries: how often a transaction is retried after a conflict.

@@ -39,7 +39,6 @@ class TestbedPlatform:
         site_of: the site of a store.
         owns_processes: False: others restart ended processes, and end those of removed stores.
         removed: stores that were removed earlier.
-        measure: see :data:`Measure`.
         forget: called when a store has been removed.
     """
 
@@ -80,7 +79,7 @@ class TestbedPlatform:
         )
 
     async def observe(self) -> ClusterState:
-        now_s = self._now_s()
+        now_s = self._testbed.time_ns() / 1e9
         nodes = self._testbed.nodes
         drivers = [name for name in nodes if name not in self._stores]
         names = [*drivers, *self.present]
@@ -136,9 +135,6 @@ class TestbedPlatform:
             "ended": has_ended and self._owns_processes,
             "silent_s": silent_s if has_ended or silent_s > _GRACE_S else 0.0,
         }
-
-    def _now_s(self) -> float:
-        return self._testbed.time_ns() / 1e9
 
     # -- steps -----------------------------------------------------------------------------------
 

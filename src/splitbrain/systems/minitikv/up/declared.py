@@ -58,10 +58,9 @@ _MEASURE_S = 10.0
 
 
 class Declared:
-    """Implements ``up.Form``.
+    """Implements ``cluster.Form`` for the file at ``path``.
 
     Args:
-        path: the file.
         mode: ``txn`` or ``raw``.
     """
 
