@@ -90,7 +90,7 @@ class ClientFailpoints:
     Only groups have the steps ``before-expel`` and ``after-expel``, see ``group_commit``.
 
     All clients of a runner share one ``ClientFailpoints``.  A fault hits the next ``count``
-    transactions, of any client, that reach one of its steps.  ``counts`` tells how many transactions
+    transactions, of any client, that reach one of its steps.  ``counts`` reports how many transactions
     reached each step, how many were paused there and for how long by their own clock, and how many
     ended there.
     """

@@ -5,7 +5,7 @@ The directory contains its queue, ``queue.db``.  However the process ends, the n
 The program on the device uses HTTP:
 
     PUT, POST, DELETE /keys/KEY     put the body as value, append it, remove the key: 202, {"number": 7}
-    GET /keys/KEY                   the value; the header ``Age`` tells its greatest age in seconds
+    GET /keys/KEY                   the value; the header ``Age`` has its maximum age in seconds
     GET /status                     see ``proxy.EdgeStatus``
 
 KEY is any bytes, percent-encoded.  ``?number=7`` gives a write the device's own number.  The same write

@@ -10,7 +10,7 @@ Checkers find the problems of one region, the most urgent first (``pkg/schedule/
 1. It is in a joint configuration, and no operator is running: leave the joint configuration.
 2. A peer is down: the region's leader does not hear it, and its store is down.  Replace the peer, or
    just remove it if there are too many peers.
-3. A peer is on a store that is offline or a tombstone: likewise.
+3. A peer is on a store that is offline or a tombstone: replace or remove it.
 4. There are too few voters: promote a remaining learner, or add a peer.
 5. There are too many peers: remove the one that is needed least.
 6. A peer violates a placement rule (see ``operator_builder.Placement``), or shares its location with

@@ -22,7 +22,7 @@ TiKV reports some errors as text, in a reply's field ``error`` instead of a regi
 MismatchMode is such a text here, and an ``abort`` for transactions.  An unknown error becomes
 ``OtherError``, after which the outcome of a write is unknown.
 
-``retryable`` of a key error is set for write conflicts and missing locks, too, for clients that
+``retryable`` of a key error is also set for write conflicts and missing locks, for clients that
 check only that field.  Without another field it becomes an ``Abort`` here.
 """
 

@@ -124,7 +124,7 @@ def scan(file: str, data: bytes) -> tuple[list[Record], int]:
     - A **corrupt middle**: bits have changed in records that were written long ago.  Cutting the file
       here would silently lose acknowledged data, so the store must not start (:class:`CorruptLog`).
 
-    To tell them apart, the writer adds a record of type ``SYNCED`` after each sync, and at the end of
+    To distinguish them, the writer adds a record of type ``SYNCED`` after each sync, and at the end of
     each file that it replaces.  It has the offset up to which the file was durable.  If the invalid
     record is below the offset of any such record, anywhere in the file, the file is corrupt; otherwise
     it has a torn tail:
