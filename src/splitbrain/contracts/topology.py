@@ -1,4 +1,4 @@
-"""Sites: which nodes are in which site, how far apart sites are, and how many replicas data have.
+"""Sites: which nodes are in which site, and how far apart sites are.
 
 >>> spec = TestSpec(workload="append", nodes=("n1", "n2", "n3", "n4"), topology="3dc")
 >>> [site_of(spec, node) for node in spec.nodes]
@@ -43,13 +43,3 @@ def jitter_ms(spec: TestSpec, node: str, other: str) -> float:
     """
     max_ms = TestbedOptions.of(spec).link_jitter_ms
     return max_ms and max_ms * Random(spec.seed).fraction("link-jitter", node, other)
-
-
-def replicas_of(spec: TestSpec, stores: int) -> int:
-    """How many replicas of each region a placement driver keeps if it starts with that many stores.
-
-    The option ``replicas``; by default one in each of three sites, or else five, but always an odd
-    number that is not larger than ``stores``.
-    """
-    default_max = 3 if spec.topology else 5
-    return int(spec.options.get("replicas", min(default_max, stores - 1 + stores % 2)))

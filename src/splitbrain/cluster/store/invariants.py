@@ -6,8 +6,8 @@ ranges independently.
 The simulator keeps all keys in one table, and applies each write to it as soon as any replica has
 applied it.  States are compared at entries that are not writes, such as those that change a region or
 compact its log: the first replica that applies such an entry is compared with the table, the others
-with the first.  So a snapshot, split or merge that loses a key is noticed at once, even if no client reads
-it.
+with the first.  So a snapshot, split or merge that loses a key is noticed at once, even if no client
+reads it.
 """
 
 from __future__ import annotations

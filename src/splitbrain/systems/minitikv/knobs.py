@@ -15,6 +15,7 @@ from splitbrain.contracts.shared_options import NO_CHECK, ConsistencyOptions, Ru
 from splitbrain.contracts.spec import Scalar, TestSpec
 from splitbrain.contracts.system import Choices
 from splitbrain.env.random import Random
+from splitbrain.nemesis.faults.clock import DriftOptions
 from splitbrain.systems.minitikv.node_roles import RoleOptions, has_pd
 from splitbrain.systems.minitikv.options import PdOptions, SessionOptions, StoreOptions
 
@@ -100,7 +101,7 @@ def drawn_options(
         table.pop("read-from")
     options = {name: choices.choice(name, values) for name, values in table.items()}
     config = StoreConfig(node=stores[0], nodes=tuple(stores))
-    if float(spec.options.get("drift", 0.0)) > config.lease_drift_bound:
+    if (DriftOptions.of(spec).drift or 0.0) > config.lease_drift_bound:
         options |= StoreOptions.named(lease_reads=False)
     if spec.vocabulary == "kv":
         timeout_t = choices.choice("op-timeout", _OP_TIMEOUT_T)
