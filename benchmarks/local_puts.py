@@ -39,6 +39,7 @@ from splitbrain.env import Pacer
 from splitbrain.env.random import Random
 from splitbrain.env.real import RealPacer
 from splitbrain.runner import catalog as catalogs
+from splitbrain.runner.resolve import resolve
 
 SOURCE = Path(__file__).parent / "count_syncs.c"
 CAPACITY = 1_000_000
@@ -168,7 +169,7 @@ async def look(testbed: Testbed) -> Look | None:
 
 async def measure(spec: TestSpec, site: RunInfo, seconds: float) -> Measured:
     """Warm up, then look at puts and stores."""
-    test = catalogs.resolve(spec, catalogs.builtin())
+    test = resolve(spec, catalogs.builtin())
     testbed = await test.substrate.open(site)
     try:
         pacer: Pacer = RealPacer()
@@ -294,7 +295,7 @@ def main() -> int:
             journal=NullJournal(),
             events=lambda event: None,
         )
-        test = catalogs.resolve(spec, catalogs.builtin())
+        test = resolve(spec, catalogs.builtin())
         seen = test.substrate.run(lambda: measure(spec, site, given.seconds))
         return show(seen, {node: read_syncs(logs / node) for node in spec.nodes})
 

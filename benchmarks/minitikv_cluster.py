@@ -26,6 +26,7 @@ from splitbrain.env.random import Random
 from splitbrain.env.real import RealPacer
 from splitbrain.errors import Definite, Undetermined
 from splitbrain.runner import catalog as catalogs
+from splitbrain.runner.resolve import resolve
 from splitbrain.systems.minitikv.node_roles import MEMBERS
 from splitbrain.systems.minitikv.running import NodePlan, RunningMinitikv, start_nodes
 
@@ -162,7 +163,7 @@ async def with_cluster(
     mode: str, scale: float, site: RunInfo, body: Callable[[World], Awaitable[None]]
 ) -> None:
     """Start, do, end."""
-    test = catalogs.resolve(site.spec, catalogs.builtin())
+    test = resolve(site.spec, catalogs.builtin())
     testbed = await test.substrate.open(site)
     try:
         pacer = RealPacer()
@@ -200,5 +201,5 @@ def run(mode: str, scale: float, body: Callable[[World], Awaitable[None]]) -> No
             journal=NullJournal(),
             events=lambda event: None,
         )
-        substrate = catalogs.resolve(spec, catalogs.builtin()).substrate
+        substrate = resolve(spec, catalogs.builtin()).substrate
         substrate.run(lambda: with_cluster(mode, scale, site, body))

@@ -26,6 +26,7 @@ from splitbrain.contracts.testbed import NullJournal, RunInfo
 from splitbrain.env.random import Random
 from splitbrain.harness.driver import MemoryRecorder, drive
 from splitbrain.runner import catalog as catalogs
+from splitbrain.runner.resolve import inside_model, resolve
 from splitbrain.runner.run import run as run_test
 
 CATALOG = catalogs.builtin()
@@ -33,7 +34,7 @@ CATALOG = catalogs.builtin()
 
 def simulate(spec: TestSpec) -> int:
     """Run it without files; the operations that were invoked."""
-    test = catalogs.resolve(spec, CATALOG)
+    test = resolve(spec, CATALOG)
     recorder = MemoryRecorder()
     site = RunInfo(
         spec=spec,
@@ -76,7 +77,7 @@ def main() -> None:
         TestSpec(workload="register", substrate="sim", seed=n, time_limit_s=given.seconds)
         for n in range(1, given.seeds + 1)
     ]
-    everything = catalogs.inside_model(calm[0], CATALOG)
+    everything = inside_model(calm[0], CATALOG)
     stormy = [msgspec.structs.replace(spec, nemesis=everything) for spec in calm]
     simulate(msgspec.structs.replace(stormy[0], time_limit_s=5))  # imports
     show("simulation, no faults", calm, simulate)

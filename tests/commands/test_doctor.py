@@ -15,8 +15,9 @@ from click.testing import Result
 from splitbrain.contracts.fault import Fault
 from splitbrain.contracts.spec import ScheduledFault, TestSpec
 from splitbrain.errors import SplitbrainError
-from splitbrain.runner.catalog import builtin, resolve
+from splitbrain.runner.catalog import builtin
 from splitbrain.runner.doctor import diagnose
+from splitbrain.runner.resolve import resolve
 
 COMMAND = (sys.executable, "-m", "splitbrain")
 FORGET = "import sys; sys.modules.update(docker=None, requests=None, psycopg=None)"

@@ -24,6 +24,7 @@ from splitbrain.env.places import Visits
 from splitbrain.history.history import History
 from splitbrain.runner import catalog as catalogs
 from splitbrain.runner.judge import judge_run
+from splitbrain.runner.resolve import resolve
 from splitbrain.systems.minitikv.bugs import BUGS, SCHEDULES
 from tests.runs import record_run
 
@@ -102,7 +103,7 @@ def with_one_client(spec: TestSpec) -> TestSpec:
 
 def run_spec(spec: TestSpec, bug: str) -> FindingRun:
     """Run ``spec`` without files, and judge it."""
-    test = catalogs.resolve(spec, CATALOG)
+    test = resolve(spec, CATALOG)
     history = record_run(test).history()
     result = judge_run(catalogs.parts_of(test.spec, CATALOG), history)
     probes: Any = next((op.value for op in history if op.f == "probes"), {})

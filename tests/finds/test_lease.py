@@ -18,6 +18,7 @@ from splitbrain.cluster.config import StoreConfig
 from splitbrain.contracts.fault import Fault
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.runner import catalog as catalogs
+from splitbrain.runner.resolve import inside_model, resolve
 from splitbrain.systems.minitikv.bugs import SCHEDULES
 
 CATALOG = catalogs.builtin()
@@ -78,7 +79,7 @@ def test_clocks_at_the_bound_never_make_a_lease_read_stale(seed: int, trial: Tri
 @with_seeds(1, 10)
 def test_clocks_beyond_the_bound_do(seed: int, trial: Trial) -> None:
     spec = cut_off(seed, slow=-0.6, fast=0.2)
-    assert catalogs.resolve(spec, CATALOG).outside == {Fault.CLOCK_DRIFT}
+    assert resolve(spec, CATALOG).outside == {Fault.CLOCK_DRIFT}
     run = trial(spec, "")
     assert run.verdict == "invalid"
     assert run.kinds & {"stale-read", "lost-write", "write-applied-twice"}, run.kinds
@@ -102,7 +103,7 @@ def test_lease_reads_are_right_under_all_faults(workload: str, seed: int, trial:
         nemesis_interval_s=2.0,
         options={"lease-reads": True, "drift": round(BOUND, 3) - 0.001},
     )
-    spec = msgspec.structs.replace(plain, nemesis=catalogs.inside_model(plain, CATALOG))
+    spec = msgspec.structs.replace(plain, nemesis=inside_model(plain, CATALOG))
     run = trial(spec, "")
     assert run.verdict == "valid", run.result.summary
 
@@ -111,4 +112,4 @@ def test_a_larger_drift_that_is_asked_for_is_told_to_be_outside() -> None:
     spec = TestSpec(workload="register", substrate="sim", nemesis=("clock",))
     for drift, outside in ((0.1, set()), (0.5, {Fault.CLOCK_DRIFT})):
         drifting_spec = msgspec.structs.replace(spec, options={"drift": drift})
-        assert catalogs.resolve(drifting_spec, CATALOG).outside == outside
+        assert resolve(drifting_spec, CATALOG).outside == outside

@@ -9,6 +9,7 @@ import pytest
 
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.runner import catalog as catalogs
+from splitbrain.runner.resolve import inside_model
 
 CATALOG = catalogs.builtin()
 Trial = Callable[[TestSpec, str], Any]
@@ -59,7 +60,7 @@ def test_what_moves_on_seldom_is_beyond_the_bound(trial: Trial) -> None:
 @pytest.mark.parametrize("workload", ["snapshot-reads", "versioned"])
 def test_stale_reads_under_all_faults(trial: Trial, workload: str, seed: int) -> None:
     spec = spec_of(workload, seed, {"read-from": "stale"})
-    faults = catalogs.inside_model(spec, CATALOG)
+    faults = inside_model(spec, CATALOG)
     run = trial(spec_of(workload, seed, {"read-from": "stale"}, nemesis=faults), "")
     assert run.verdict != "invalid", run.result.summary
     assert run.result.checkers["version-age"].stats["reads"] > 500

@@ -14,6 +14,7 @@ import pytest
 
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.runner import catalog as catalogs
+from splitbrain.runner.resolve import inside_model
 from splitbrain.systems.minitikv.bugs import BUGS
 
 CATALOG = catalogs.builtin()
@@ -29,11 +30,7 @@ def spec_of(workload: str, seed: int, bug: str = "", **changes: Any) -> TestSpec
         fields |= {"nemesis": seeded_bug.nemesis, **seeded_bug.spec, "bugs": (bug,)}
         changes["options"] = {**seeded_bug.options, **changes.get("options", {})}
     spec = TestSpec(**{**fields, **changes})
-    return (
-        spec
-        if bug
-        else msgspec.structs.replace(spec, nemesis=catalogs.inside_model(spec, CATALOG))
-    )
+    return spec if bug else msgspec.structs.replace(spec, nemesis=inside_model(spec, CATALOG))
 
 
 @pytest.mark.deep

@@ -32,6 +32,7 @@ from splitbrain.results.runs import read_run
 from splitbrain.runner import catalog
 from splitbrain.runner.faults import bundled_faults, faults_of, roles_and_shapes
 from splitbrain.runner.judge import judge_run
+from splitbrain.runner.resolve import resolve
 from splitbrain.substrates.local import LocalSubstrate
 from splitbrain.substrates.sim import SimSubstrate
 from splitbrain.systems.minitikv.system import Minitikv
@@ -327,7 +328,7 @@ def run_small_cluster(
 ) -> tuple[History, Result]:
     """Run a small cluster, by default in simulation; returns history and verdict."""
     small = {"nodes": NODES[:3], "concurrency": 6, "rate_hz": 40.0, "substrate": "sim"}
-    test = catalog.resolve(TestSpec(workload=workload, **{**small, **fields}), CATALOG)
+    test = resolve(TestSpec(workload=workload, **{**small, **fields}), CATALOG)
     if deaf:
         test = msgspec.structs.replace(test, substrate=DeafSubstrate(test.substrate))
     history = record_run(test, directory).history()

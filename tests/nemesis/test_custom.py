@@ -17,6 +17,7 @@ from splitbrain.contracts.test import World
 from splitbrain.errors import HarnessError, PluginError, UnknownName
 from splitbrain.results.runs import read_run
 from splitbrain.runner import catalog
+from splitbrain.runner.resolve import resolve
 from splitbrain.runner.schedule import find_schedule
 from splitbrain.systems.minitikv.system import Minitikv
 from tests.runs import run_stored
@@ -100,7 +101,7 @@ def test_a_fault_of_ones_own_may_be_over_at_once(load, tmp_path: Path) -> None:
 
 def test_without_its_file_it_is_unknown() -> None:
     with pytest.raises(UnknownName, match="turmoil"):
-        catalog.resolve(SPEC, catalog.builtin())
+        resolve(SPEC, catalog.builtin())
 
 
 @pytest.mark.parametrize(
@@ -146,7 +147,7 @@ def test_a_fault_needs_a_name_of_its_own(load, name: str, problem: str) -> None:
     names = load(OWN.replace('"unrest"', repr(name)))
     spec = msgspec.structs.replace(SPEC, system="etcd", substrate="local")
     with pytest.raises(HarnessError, match=problem) as error:
-        catalog.resolve(spec, names)
+        resolve(spec, names)
     assert "own.py:9" in str(error.value)
 
 

@@ -18,6 +18,7 @@ from splitbrain.nemesis.checked import checked_draw
 from splitbrain.nemesis.faults import restart
 from splitbrain.results.runs import read_run
 from splitbrain.runner import catalog
+from splitbrain.runner.resolve import resolve
 from tests.runs import run_stored
 
 from .conftest import ALL_ROLES, MINITIKV, Stand, drawing
@@ -108,7 +109,7 @@ def test_the_requirements_of_a_plugin_are_checked_before_the_run(
 ) -> None:
     names = load(tmp_path / "hiccup.py", HICCUP.replace("kind = Fault.PAUSE", requirement))
     with pytest.raises(Unsupported, match=problem):
-        catalog.resolve(spec_of("hiccup"), names)
+        resolve(spec_of("hiccup"), names)
 
 
 async def test_every_bundled_fault_draws_valid_injections(stand: Stand) -> None:

@@ -9,6 +9,7 @@ from splitbrain.checkers.bands import NO_MOMENT
 from splitbrain.contracts.spec import ScheduledFault, TestSpec
 from splitbrain.errors import UnknownName, Unsupported
 from splitbrain.runner import catalog as catalogs
+from splitbrain.runner.resolve import resolve
 from splitbrain.runner.schedule import find_schedule, fit_schedule
 from tests.runs import run_in_memory
 
@@ -125,9 +126,9 @@ def test_a_replay_strikes_the_same_nodes_at_the_same_times():
 def test_what_cannot_be_is_refused(changes, error, words):
     fault = ScheduledFault(time_ns=0, f="start-kill", parameters={"at": "raft-elected"})
     spec = TestSpec(workload="register", substrate="sim", schedule=(fault,))
-    catalogs.resolve(spec, catalogs.builtin())
+    resolve(spec, catalogs.builtin())
     with pytest.raises(error, match=words):
-        catalogs.resolve(msgspec.structs.replace(spec, **changes), catalogs.builtin())
+        resolve(msgspec.structs.replace(spec, **changes), catalogs.builtin())
 
 
 def test_real_nodes_are_hit_when_the_moment_came(tmp_path):
@@ -141,9 +142,7 @@ def test_real_nodes_are_hit_when_the_moment_came(tmp_path):
         ScheduledFault(time_ns=9, f="stop-pause", id="p"),
     ]
     recorded.write_bytes(b"\n".join(map(msgspec.json.encode, lines)))
-    test = catalogs.resolve(
-        TestSpec(workload="register", substrate="local"), catalogs.builtin()
-    )
+    test = resolve(TestSpec(workload="register", substrate="local"), catalogs.builtin())
     schedule = find_schedule(str(recorded), test.system)
     kept, _ = fit_schedule(schedule, test, catalogs.builtin(), skip=False)
     assert kept == (ScheduledFault(time_ns=7, f="start-kill", targets=("n2",), id="k"),)

@@ -19,6 +19,7 @@ from splitbrain.env.random import Random, Stream
 from splitbrain.errors import Unsupported
 from splitbrain.nemesis.rotation import Overrides, PlannedFault, TurnPlan
 from splitbrain.runner import catalog as catalogs
+from splitbrain.runner.resolve import resolve
 from splitbrain.substrates.sim import SimSubstrate
 from tests.runs import run_stored
 
@@ -211,10 +212,10 @@ def test_one_way_shapes_need_a_substrate_that_has_them() -> None:
         "option shapes=one-way-in: one-way partitions are not possible on sim: choose a shape"
     )
     with pytest.raises(Unsupported, match=message) as caught:
-        catalogs.resolve(spec, catalog)
+        resolve(spec, catalog)
     assert caught.value.exit_code == 4
-    catalogs.resolve(msgspec.structs.replace(spec, options={"shapes": "halves"}), catalog)
-    catalogs.resolve(spec, CATALOG)
+    resolve(msgspec.structs.replace(spec, options={"shapes": "halves"}), catalog)
+    resolve(spec, CATALOG)
 
 
 def test_one_way_shapes_outside_of_the_fault_model_are_told_as_such() -> None:
@@ -227,14 +228,14 @@ def test_one_way_shapes_outside_of_the_fault_model_are_told_as_such() -> None:
 
     modest = msgspec.structs.replace(CATALOG, systems={**CATALOG.systems, "minitikv": Modest})
     spec = msgspec.structs.replace(SPEC, options={"shapes": "one-way-in"})
-    assert catalogs.resolve(spec, modest).outside == {Fault.ONE_WAY}
-    assert Fault.ONE_WAY in catalogs.resolve(spec, modest).faults
+    assert resolve(spec, modest).outside == {Fault.ONE_WAY}
+    assert Fault.ONE_WAY in resolve(spec, modest).faults
     for other in (
         msgspec.structs.replace(spec, options={}),
         msgspec.structs.replace(spec, nemesis=("kill",)),
     ):
-        assert not catalogs.resolve(other, modest).outside
-        assert Fault.ONE_WAY not in catalogs.resolve(other, modest).faults
+        assert not resolve(other, modest).outside
+        assert Fault.ONE_WAY not in resolve(other, modest).faults
 
 
 @pytest.mark.parametrize(

@@ -8,13 +8,14 @@ import msgspec
 import pytest
 
 from splitbrain.contracts.fault import Fault, Limit
-from splitbrain.contracts.option import FIRST
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.workload import Workload
 from splitbrain.errors import PluginError, RequestError, Unsupported
 from splitbrain.runner import catalog as catalogs
 from splitbrain.runner.draws import with_draws
 from splitbrain.runner.judge import expectation
+from splitbrain.runner.plugins import FIRST
+from splitbrain.runner.resolve import resolve
 
 CATALOG = catalogs.builtin()
 
@@ -35,7 +36,7 @@ def test_every_name_of_the_catalogue_can_be_made() -> None:
                 )  # they need programs
                 if not is_offered(workload, system) or not runs_anywhere:
                     continue
-                test = catalogs.resolve(
+                test = resolve(
                     spec(workload=workload, substrate=substrate, system=system), CATALOG
                 )
                 assert test.workload.name == workload
@@ -56,7 +57,7 @@ def is_offered(workload: str, system: str) -> bool:
         f"which {system}"
     )
     with pytest.raises(Unsupported, match=message) as caught:
-        catalogs.resolve(spec(workload=workload, system=system), CATALOG)
+        resolve(spec(workload=workload, system=system), CATALOG)
     assert caught.value.exit_code == 4
     return False
 
@@ -75,7 +76,7 @@ def test_a_workload_s_checker_is_not_silently_replaced_by_ours(name: str) -> Non
         CATALOG, workloads={**CATALOG.workloads, "mine": make_workload}
     )
     with pytest.raises(RequestError, match=f"a checker named '{name}' judges every run"):
-        catalogs.resolve(spec(workload="mine"), catalog)
+        resolve(spec(workload="mine"), catalog)
 
 
 @pytest.mark.parametrize("name", sorted(CATALOG.nemeses))
@@ -86,10 +87,10 @@ def test_every_fault_can_be_asked_for_somewhere(name: str) -> None:
         options = {} if is_change_members else {"replicas": 3, "spares": 1}
         workload = "kv" if is_change_members else "append"
         action_spec = spec(workload=workload, nemesis=(name,), options=options)
-        assert catalogs.resolve(action_spec, CATALOG).packages
+        assert resolve(action_spec, CATALOG).packages
         return
     tests = [
-        catalogs.resolve(spec(nemesis=(name,), substrate=substrate), CATALOG)
+        resolve(spec(nemesis=(name,), substrate=substrate), CATALOG)
         for substrate in ("sim", "docker")
         if kinds & CATALOG.substrates[substrate]().supports
     ]
@@ -99,7 +100,7 @@ def test_every_fault_can_be_asked_for_somewhere(name: str) -> None:
 
 
 def test_a_package_of_which_something_is_possible_runs_with_that() -> None:
-    test = catalogs.resolve(spec(substrate="local", nemesis=("network",)), CATALOG)
+    test = resolve(spec(substrate="local", nemesis=("network",)), CATALOG)
     assert Fault.DELAY in test.faults
     assert Fault.LOSS not in test.faults
 
@@ -115,7 +116,7 @@ def test_a_system_without_the_workloads_vocabulary_is_refused(tmp_path: Path) ->
     )
     catalog = catalogs.load([str(path)], CATALOG)
     with pytest.raises(Unsupported, match="needs the vocabulary 'kv', which logs does not"):
-        catalogs.resolve(spec(system="logs"), catalog)
+        resolve(spec(system="logs"), catalog)
 
 
 def test_a_system_of_any_class_has_the_defaults_for_what_it_lacks() -> None:
@@ -129,7 +130,7 @@ def test_a_system_of_any_class_has_the_defaults_for_what_it_lacks() -> None:
     shop_spec = TestSpec(
         workload="register", system="shop", substrate="local", nemesis=("kill",)
     )
-    test = catalogs.resolve(shop_spec, catalog)
+    test = resolve(shop_spec, catalog)
     assert test.system.ports == ("peer",)
     assert test.system.op_timeout_s(shop_spec) == 4
     assert not test.outside
@@ -170,7 +171,7 @@ def test_an_option_that_came_later_gives_way_to_a_plugin_s_own(tmp_path: Path) -
             options=options,
             load=(str(file),),
         )
-        test = catalogs.resolve(with_draws(plugin_spec, catalog), catalog)
+        test = resolve(with_draws(plugin_spec, catalog), catalog)
         assert options.items() <= test.spec.options.items()
         assert test.spec.level != "chatty"
         expectation(catalogs.parts_of(test.spec, catalog))
@@ -178,7 +179,7 @@ def test_an_option_that_came_later_gives_way_to_a_plugin_s_own(tmp_path: Path) -
     assert options_seen
     assert all(options.items() <= plugin_options.items() for plugin_options in options_seen)
     with pytest.raises(RequestError, match="option retry=chatty"):
-        catalogs.resolve(spec(options={"retry": "chatty"}), CATALOG)
+        resolve(spec(options={"retry": "chatty"}), CATALOG)
 
 
 def test_a_plugin_adds_and_the_catalogue_stays_as_it_was(tmp_path: Path) -> None:
@@ -191,7 +192,7 @@ def test_a_plugin_adds_and_the_catalogue_stays_as_it_was(tmp_path: Path) -> None
     catalog = catalogs.load([str(path)], CATALOG)
     assert set(catalog.workloads) == {*CATALOG.workloads, "mine"}
     assert "mine" not in CATALOG.workloads
-    catalogs.resolve(spec(workload="mine", options={"colour": "red"}), catalog)
+    resolve(spec(workload="mine", options={"colour": "red"}), catalog)
 
 
 @pytest.mark.parametrize(
@@ -241,7 +242,7 @@ def test_a_factory_that_fails_is_told_by_file_and_line(tmp_path: Path) -> None:
     with pytest.raises(
         PluginError, match=r"plug.py:2: workload 'mine' cannot be made: Attribute"
     ):
-        catalogs.resolve(spec(workload="mine", load=(str(path),)), catalog)
+        resolve(spec(workload="mine", load=(str(path),)), catalog)
 
 
 @pytest.mark.parametrize("name", ["nowhere.py", "."])

@@ -14,7 +14,8 @@ from splitbrain.harness.driver import MemoryRecorder
 from splitbrain.history.jsonl import JsonlWriter
 from splitbrain.history.op import Op
 from splitbrain.results.runs import read_run
-from splitbrain.runner.catalog import builtin, resolve
+from splitbrain.runner.catalog import builtin
+from splitbrain.runner.resolve import resolve
 from splitbrain.runner.specify import make_spec
 from splitbrain.runner.stop_on_anomaly import StopOnAnomaly
 from tests.runs import run_stored

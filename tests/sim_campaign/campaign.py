@@ -146,6 +146,7 @@ def _ballast(megabytes: int) -> list[Any]:
 def _main(request: Request) -> None:
     from splitbrain.contracts.spec import TestSpec
     from splitbrain.runner import catalog as catalogs
+    from splitbrain.runner.resolve import inside_model
 
     catalog = catalogs.load(request.load, catalogs.builtin())
     for seed in request.seeds:
@@ -161,7 +162,7 @@ def _main(request: Request) -> None:
             nemesis=request.nemesis,
         )
         if request.nemesis == ("all",):
-            inside = catalogs.inside_model(spec, catalog)
+            inside = inside_model(spec, catalog)
             options = {**spec.options, "required-faults": "none"}
             spec = msgspec.structs.replace(spec, nemesis=inside, options=options)
         summary = _run(spec, catalog, Path(request.store))

@@ -24,6 +24,7 @@ from splitbrain.env.random import Random
 from splitbrain.errors import HarnessError, NodeFailed
 from splitbrain.runner import catalog
 from splitbrain.runner.judge import judge_run
+from splitbrain.runner.resolve import resolve
 from splitbrain.systems.maelstrom import Maelstrom
 from splitbrain.systems.maelstrom.services import Linearizable, services
 from tests.runs import record_run
@@ -68,7 +69,7 @@ def run(directory: Path, workload: str, program: str, **settings: Any) -> Result
     fields = {"nodes": ("n1", "n2", "n3"), "time_limit_s": 2.0, "seed": 1, **settings}
     spec = TestSpec(workload=workload, system="maelstrom", options=options, **fields)
     names = catalog.builtin()
-    test = catalog.resolve(spec, names)
+    test = resolve(spec, names)
     history = record_run(test, directory).history()
     return judge_run(catalog.parts_of(test.spec, names), history)
 

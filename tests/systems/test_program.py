@@ -31,6 +31,7 @@ from splitbrain.env.random import Random
 from splitbrain.errors import NodeFailed, RequestError, Unsupported
 from splitbrain.harness.workers import ClientWorker
 from splitbrain.runner import catalog
+from splitbrain.runner.resolve import inside_model, resolve
 from splitbrain.substrates.local import LocalSubstrate
 from splitbrain.substrates.real import testbed as real_testbed
 from splitbrain.systems.sessions import OTHER_VERSION, Versioned
@@ -201,7 +202,7 @@ def test_a_client_without_a_method_is_refused_before_the_start() -> None:
         system = type("Half", (Shelf,), parts)
         names = msgspec.structs.replace(builtin, systems={"half": system})
         with pytest.raises(RequestError) as error:
-            catalog.resolve(TestSpec(workload=workload, system="half"), names)
+            resolve(TestSpec(workload=workload, system="half"), names)
         return str(error.value)
 
     assert "'cas-register' calls cas of a client, which Everything (" in refusal("cas-register")
@@ -356,15 +357,15 @@ def test_faults_that_need_a_control_socket_are_refused_before_the_start() -> Non
     names = splitbrain.runner.catalog.msgspec.structs.replace(names, systems=tables)
     spec = TestSpec(workload="register", system="store", nemesis=("partition", "clock"))
     with pytest.raises(Unsupported, match=r"'clock' on store.*leave it out"):
-        catalog.resolve(spec, names)
+        resolve(spec, names)
     scheduled = ScheduledFault(time_ns=1, f="start-clock-jump", targets=("n1",))
     spec = TestSpec(workload="register", system="store", schedule=(scheduled,))
     with pytest.raises(Unsupported, match="'clock-jump' on store"):
-        catalog.resolve(spec, names)
-    faults = catalog.inside_model(TestSpec(workload="register", system="store"), names)
+        resolve(spec, names)
+    faults = inside_model(TestSpec(workload="register", system="store"), names)
     assert faults == ("partition", "kill", "pause", "network")
     one_node = TestSpec(workload="register", system="store", nodes=("n1",))
-    assert catalog.inside_model(one_node, names) == ("kill", "pause")
+    assert inside_model(one_node, names) == ("kill", "pause")
 
 
 @pytest.mark.parametrize("fault", ["power", "disk-slow", "disk-error", "disk-full"])
@@ -373,10 +374,10 @@ def test_a_fault_of_disks_is_refused_where_none_can_be_mounted(fault: str, monke
     names = msgspec.structs.replace(names, systems={**names.systems, "store": Store})
     spec = TestSpec(workload="register", system="store", nemesis=(fault,))
     monkeypatch.setattr(real_testbed, "_why_no_mounts", lambda: None)
-    assert Fault(fault) in catalog.resolve(spec, names).faults
+    assert Fault(fault) in resolve(spec, names).faults
     monkeypatch.setattr(real_testbed, "_why_no_mounts", lambda: "no /dev/fuse")
     with pytest.raises(Unsupported, match=f"{fault!r} is not possible on local: no /dev/fuse"):
-        catalog.resolve(spec, names)
+        resolve(spec, names)
 
 
 @pytest.mark.parametrize("missing", ["program", "client"])

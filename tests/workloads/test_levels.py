@@ -12,13 +12,14 @@ from splitbrain.history.history import History
 from splitbrain.history.op import Op
 from splitbrain.runner import catalog as catalogs
 from splitbrain.runner.judge import judge_run
+from splitbrain.runner.resolve import resolve
 
 CATALOG = catalogs.builtin()
 
 
 def resolve_spec(workload: str, **options: Any) -> TestSpec:
     spec = TestSpec(workload=workload, substrate="sim", options=options)
-    return catalogs.resolve(spec, CATALOG).spec
+    return resolve(spec, CATALOG).spec
 
 
 @pytest.mark.parametrize(

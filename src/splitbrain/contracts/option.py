@@ -49,32 +49,6 @@ _BOOLEANS: Final = {
     **dict.fromkeys(("false", "no", "off", "0"), False),
 }
 
-_FIRST_CHECKED = """
-    accounts answered-share check check-seconds commit-path converge-seconds drift follow-leader
-    group-size isolation key-life keys linearizable locking-reads op-timeout opening
-    ops-per-key-max ops-per-key-min overdraft port-base promise quiet read-from read-share
-    ready-seconds recovery-seconds route scale shapes site-delay-ms staleness-bound targets tries
-    txn-length txn-mode unproven-share values
-"""
-_FIRST_UNCHECKED = """
-    assertions-off balance-leaders balance-regions clients compose containers cpus cut-mode
-    election-timeouts endpoints entries-per-append first-stores gc-keys gc-life-s gc-poll-s hosts
-    id-block image inflight joint-changes keep-data leader-tolerance lease-reads location-labels
-    lock-ttl-ms max-entry-bytes max-pending memory merge-bytes merge-keys merge-pause-s packets pd
-    pd-snapshot-every port proxies publish region-heartbeat-s region-tolerance remote-dir replicas
-    safe-ts-s share-client sim-delay-ms sim-fsync-ms sim-jitter-ms sim-order slow-apply-ms
-    slow-commit-ms snapshot-every snapshot-tail spares split-bytes split-keys store-down-s
-    tso-window-s txn-limit-s
-"""
-FIRST: Final = frozenset((_FIRST_CHECKED + _FIRST_UNCHECKED).split())
-"""The options of the first release.
-
-If a plugin declares one of them, it replaces the description, and splitbrain still uses the value.
-A plugin may have taken any other name before splitbrain did, so only the plugin sees such an option.
-"""
-FIRST_CHECKED: Final = frozenset(_FIRST_CHECKED.split())
-"""The options that keep their allowed values if a plugin declares them by a description alone."""
-
 
 def words_of(value: object) -> tuple[str, ...]:
     """The parts of a comma-separated option.

@@ -14,7 +14,8 @@ from splitbrain.contracts.fault import Fault
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.testbed import Substrate
 from splitbrain.errors import NotInstalled, RequestError, SplitbrainError
-from splitbrain.runner.catalog import Catalog, abilities, make_system
+from splitbrain.runner.catalog import Catalog, make_system
+from splitbrain.runner.resolve import abilities
 
 Row = tuple[str, str, str]
 

@@ -18,8 +18,9 @@ from splitbrain.contracts.spec import Scalar, TestSpec
 from splitbrain.contracts.system import Choices, System
 from splitbrain.env.random import Random
 from splitbrain.nemesis.rotation import RotationOptions
-from splitbrain.runner.catalog import Catalog, inside_model, make_system, make_workload
+from splitbrain.runner.catalog import Catalog, make_system, make_workload
 from splitbrain.runner.faults import Faults, bundled_faults
+from splitbrain.runner.resolve import inside_model
 from splitbrain.substrates.local.testbed import LocalOptions
 
 _SAMPLE_SIZE = 2

@@ -1,4 +1,4 @@
-"""Loads plug-in files given by ``--load``, and reports mistakes in them.
+"""Loads the plugin files of ``--load``, adapts their entries, and reports mistakes in them.
 
 The author of such a file has to correct its errors, so they are reported as one line with file and line
 number, never as a traceback through splitbrain:
@@ -13,13 +13,47 @@ import os
 import re
 import sys
 import traceback
+from collections.abc import Callable, Mapping
+from functools import partial, wraps
 from pathlib import Path
 from types import ModuleType
+from typing import Any, Final
 
-from splitbrain.errors import PluginError
+import msgspec
+
+from splitbrain.contracts.option import Option
+from splitbrain.contracts.spec import TestSpec
+from splitbrain.errors import PluginError, SplitbrainError
 
 NAME = re.compile(r"(?!latest$)[A-Za-z0-9][A-Za-z0-9._-]*")
 """Valid names of plug-ins: they become directories of the store, next to its link ``latest``."""
+
+Factory = Callable[..., Any]
+
+_FIRST_CHECKED = """
+    accounts answered-share check check-seconds commit-path converge-seconds drift follow-leader
+    group-size isolation key-life keys linearizable locking-reads op-timeout opening
+    ops-per-key-max ops-per-key-min overdraft port-base promise quiet read-from read-share
+    ready-seconds recovery-seconds route scale shapes site-delay-ms staleness-bound targets tries
+    txn-length txn-mode unproven-share values
+"""
+_FIRST_UNCHECKED = """
+    assertions-off balance-leaders balance-regions clients compose containers cpus cut-mode
+    election-timeouts endpoints entries-per-append first-stores gc-keys gc-life-s gc-poll-s hosts
+    id-block image inflight joint-changes keep-data leader-tolerance lease-reads location-labels
+    lock-ttl-ms max-entry-bytes max-pending memory merge-bytes merge-keys merge-pause-s packets pd
+    pd-snapshot-every port proxies publish region-heartbeat-s region-tolerance remote-dir replicas
+    safe-ts-s share-client sim-delay-ms sim-fsync-ms sim-jitter-ms sim-order slow-apply-ms
+    slow-commit-ms snapshot-every snapshot-tail spares split-bytes split-keys store-down-s
+    tso-window-s txn-limit-s
+"""
+FIRST: Final = frozenset((_FIRST_CHECKED + _FIRST_UNCHECKED).split())
+"""The options of the first release.
+
+If a plugin declares one of them, it replaces the description, and splitbrain still uses the value.
+A plugin may have taken any other name before splitbrain did, so only the plugin sees such an option.
+Those in ``_FIRST_CHECKED`` keep their allowed values if a plugin declares them by a description alone.
+"""
 
 
 def load_module(path: Path) -> ModuleType:
@@ -49,6 +83,29 @@ def load_module(path: Path) -> ModuleType:
     return module
 
 
+def table_of(module: ModuleType, path: str, table: str) -> Mapping[str, Any]:
+    """A table of a plugin, such as ``WORKLOADS``; empty if it has none.
+
+    Raises:
+        PluginError: the table or one of its entries is malformed.
+    """
+
+    def error(problem: str) -> PluginError:
+        return PluginError(path, definition_line(Path(path), table), problem)
+
+    entries = getattr(module, table, {})
+    if not isinstance(entries, Mapping):
+        raise error(f"{table} must be a mapping, not {type(entries).__name__}")
+    for name, entry in entries.items():
+        if not isinstance(name, str) or not NAME.fullmatch(name):
+            raise error(f"{table}: {name!r} is not a valid name (such as my-register)")
+        if table != "OPTIONS" and not callable(entry):
+            raise error(f"{table}[{name!r}] is not callable")
+        if table == "NEMESES" and not isinstance(getattr(entry, "faults", None), frozenset):
+            raise error(f"NEMESES[{name!r}] has no frozenset faults")
+    return entries
+
+
 def error_line(path: object, error: BaseException) -> int | None:
     """The innermost line of the file ``path`` in the error's traceback; None if it is not in there."""
     frames = traceback.extract_tb(error.__traceback__)
@@ -66,3 +123,70 @@ def definition_line(path: Path, name: str) -> int | None:
         if line.startswith(name):
             return line_number
     return None
+
+
+def model_checker(path: str, name: str, make: Factory) -> Factory:
+    """The factory of a checker of history files for a plugin's model."""
+    from splitbrain.checkers.linearizable.checker import file_checker
+    from splitbrain.checkers.linearizable.model_contract import with_contract
+
+    @wraps(make, updated=())
+    def make_model(**options: Any) -> Any:
+        try:
+            return with_contract(make(**options))
+        except SplitbrainError:
+            raise
+        except Exception as error:
+            line = error_line(path, error) or definition_line(Path(path), "MODELS")
+            problem = f"model {name!r} cannot be made: {type(error).__name__}: {error}"
+            raise PluginError(path, line, problem) from error
+
+    return file_checker(make_model, make.__doc__)
+
+
+def as_option(name: str, declared: Option | str, known: Mapping[str, Option]) -> Option:
+    """An option of a plugin, which may be declared by its description alone."""
+    if isinstance(declared, Option):
+        return declared
+    if name in _FIRST_CHECKED.split():
+        return msgspec.structs.replace(known[name], words=declared, default=None)
+    return Option(words=declared)
+
+
+def without_options(spec: TestSpec, hidden_options: frozenset[str]) -> TestSpec:
+    if hidden_options.isdisjoint(spec.options):
+        return spec
+    options = {
+        name: value for name, value in spec.options.items() if name not in hidden_options
+    }
+    return msgspec.structs.replace(spec, options=options)
+
+
+class OptionFilter:
+    """Wraps a built-in system or substrate, or its factory, if plugins have replaced options.
+
+    All its methods get specs without those options.
+    """
+
+    def __init__(self, inner: Any, hidden_options: frozenset[str]) -> None:
+        self._inner = inner
+        self._hidden_options = hidden_options
+
+    def __getattr__(self, name: str) -> Any:
+        value = getattr(self._inner, name)
+        return partial(self._call, value) if callable(value) else value
+
+    def __call__(self) -> OptionFilter:
+        return OptionFilter(self._inner(), self._hidden_options)
+
+    def _call(self, method: Callable[..., Any], *arguments: Any, **keywords: Any) -> Any:
+        return method(
+            *map(self._filter, arguments), **{k: self._filter(v) for k, v in keywords.items()}
+        )
+
+    def _filter(self, value: Any) -> Any:
+        return (
+            without_options(value, self._hidden_options)
+            if isinstance(value, TestSpec)
+            else value
+        )

@@ -26,6 +26,7 @@ from splitbrain.runner import run as runs
 from splitbrain.runner.catalog import Catalog, with_faults
 from splitbrain.runner.draws import with_draws
 from splitbrain.runner.plugins import NAME
+from splitbrain.runner.resolve import resolve
 from splitbrain.runner.result import RunResult, WatchedResult
 from splitbrain.runner.specify import faults_of, make_spec
 
@@ -90,7 +91,7 @@ def run_trial(
             up first.
     """
     request = Request.from_python({**given, "seed": seed}, ARGUMENTS, beside=beside)
-    result = request.run(catalogs.resolve(request.spec, request.catalog), store=store)
+    result = request.run(resolve(request.spec, request.catalog), store=store)
     return WatchedResult(**msgspec.structs.asdict(result))
 
 
@@ -149,7 +150,7 @@ class Request:
         spec = msgspec.structs.replace(self.spec, seed=seed)
         if "all" in faults_of(self._settings["nemesis"]):
             spec = with_draws(spec, self.catalog)
-        return catalogs.resolve(spec, self.catalog)
+        return resolve(spec, self.catalog)
 
     def run(
         self,

@@ -49,10 +49,11 @@ from splitbrain.results.runs import (
 )
 from splitbrain.results.stored_result import complete_result, with_tried_faults
 from splitbrain.results.verdict_text import verdict_sentence
-from splitbrain.runner.catalog import Catalog, Parts, resolve
+from splitbrain.runner.catalog import Catalog, Parts
 from splitbrain.runner.judge import judge_run, rare_garbage_collection
 from splitbrain.runner.marks import marks_of
 from splitbrain.runner.report import cause_of, write_run_report
+from splitbrain.runner.resolve import resolve
 from splitbrain.runner.result import RunResult
 from splitbrain.runner.specify import rerun_command
 from splitbrain.runner.stop_on_anomaly import StopOnAnomaly, register_of

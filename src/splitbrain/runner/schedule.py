@@ -48,8 +48,9 @@ from splitbrain.nemesis.faults.partition import (
 )
 from splitbrain.nemesis.moments import MOMENT_PARAMETERS, can_strike, moments, names_of
 from splitbrain.results.runs import read_spec
-from splitbrain.runner.catalog import Catalog, abilities, excluded_faults
+from splitbrain.runner.catalog import Catalog
 from splitbrain.runner.faults import MIN_NODES, fault_name, faults_of, roles_and_shapes
+from splitbrain.runner.resolve import abilities, excluded_faults
 
 
 class Entry(msgspec.Struct, frozen=True, kw_only=True):

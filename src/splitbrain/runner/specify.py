@@ -16,7 +16,8 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import System
 from splitbrain.errors import RequestError
 from splitbrain.nemesis.rotation import RotationOptions
-from splitbrain.runner.catalog import Catalog, further_nodes, inside_model, make_system, resolve
+from splitbrain.runner.catalog import Catalog, further_nodes, make_system
+from splitbrain.runner.resolve import inside_model, resolve
 from splitbrain.substrates.docker.options import DockerOptions
 from splitbrain.substrates.ssh.hosts import SshOptions
 from splitbrain.systems.endpoints import addresses_in
@@ -118,10 +119,10 @@ def _all_faults(
     If more faults are possible when they spare the leader, they strike only followers.
     """
     faults = inside_model(spec, catalog, system=system)
-    if "targets" in spec.options or len(spec.nodes) == 1:
+    if RotationOptions.given(spec).targets is not None or len(spec.nodes) == 1:
         return spec, faults
     sparing_spec = msgspec.structs.replace(
-        spec, options={**spec.options, "targets": "follower"}
+        spec, options={**spec.options, **RotationOptions.named(targets="follower")}
     )
     follower_faults = inside_model(sparing_spec, catalog, system=system)
     return (

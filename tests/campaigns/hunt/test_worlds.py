@@ -14,6 +14,7 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import UnknownName
 from splitbrain.runner import catalog as catalogs
 from splitbrain.runner.faults import bundled_faults
+from splitbrain.runner.resolve import resolve
 from splitbrain.runner.specify import rerun_command
 from tests.runs import run_in_memory
 
@@ -23,14 +24,14 @@ CATALOG = catalogs.builtin()
 def test_each_world_can_be_run_and_is_drawn_again_from_its_seed():
     for seed in range(40):
         world = draw_world(seed, CATALOG)
-        assert catalogs.resolve(world, CATALOG).outside == frozenset()
+        assert resolve(world, CATALOG).outside == frozenset()
         assert world == draw_world(seed, CATALOG)
         assert world.seed == seed
 
 
 def test_the_command_has_all_that_was_drawn():
     for seed in range(3):
-        world = catalogs.resolve(draw_world(seed, CATALOG), CATALOG).spec
+        world = resolve(draw_world(seed, CATALOG), CATALOG).spec
         words = shlex.split(rerun_command(world, catalogs.make_system(world, CATALOG), Path()))
         result = CliRunner().invoke(main, [*words[1:], "--dry-run", "--json"])
         assert result.exit_code == 0, result.output
@@ -42,7 +43,7 @@ def test_a_near_world_keeps_most_settings():
     changes = []
     for seed in range(100, 120):
         near = draw_world(seed, CATALOG, near=origin)
-        catalogs.resolve(near, CATALOG)
+        resolve(near, CATALOG)
         settings = {**near.options, "nodes": near.nodes, "workload": near.workload}
         origin_settings = {**origin.options, "nodes": origin.nodes, "workload": origin.workload}
         changes.append(

@@ -20,6 +20,7 @@ from splitbrain.contracts.testbed import Testbed
 from splitbrain.env.random import Random
 from splitbrain.harness.setup import LoopPacer
 from splitbrain.runner import catalog
+from splitbrain.runner.resolve import resolve
 from splitbrain.systems.minitikv.records import Records
 from tests.runs import run_info
 
@@ -95,7 +96,7 @@ def on_cluster(
     spec = TestSpec(
         workload=workload, substrate="sim", nodes=NODES, options={**knobs, **options}
     )
-    test, random = catalog.resolve(spec, CATALOG), Random(seed)
+    test, random = resolve(spec, CATALOG), Random(seed)
     info = run_info(test.spec, random=random)
 
     async def run() -> Any:

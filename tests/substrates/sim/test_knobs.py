@@ -11,7 +11,8 @@ from sim_toys import DEFAULTS, MS, Bench, EchoShell, on_bench
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.env.random import Random
 from splitbrain.errors import RequestError, Unsupported
-from splitbrain.runner.catalog import builtin, resolve
+from splitbrain.runner.catalog import builtin
+from splitbrain.runner.resolve import resolve
 from splitbrain.substrates.sim.knobs import KnobOptions, Knobs
 
 

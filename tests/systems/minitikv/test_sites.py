@@ -13,6 +13,7 @@ from splitbrain.contracts.topology import site_of
 from splitbrain.errors import RequestError, Unsupported
 from splitbrain.history.history import History
 from splitbrain.runner import catalog as catalogs
+from splitbrain.runner.resolve import resolve
 from splitbrain.systems.minitikv.system import Minitikv
 from tests.runs import record_run
 
@@ -34,9 +35,7 @@ def read_ms(spec: TestSpec, mode: str) -> float:
     spec = msgspec.structs.replace(spec, options={"read-from": mode, "read-share": 0.8})
     durations_ns = [
         end.time_ns - invoke.time_ns
-        for invoke, end in History(
-            record_run(catalogs.resolve(spec, CATALOG)).history()
-        ).invocations()
+        for invoke, end in History(record_run(resolve(spec, CATALOG)).history()).invocations()
         if invoke.f == "read" and end is not None and end.type == "ok"
     ]
     assert len(durations_ns) > 60
@@ -57,7 +56,7 @@ def test_replicas_are_spread_over_the_sites_and_stay_so() -> None:
         SPEC, nemesis=("split", "move-peer"), nemesis_interval_s=2.0, time_limit_s=15.0
     )
     configurations: dict[int, Any] = {}
-    for event in record_run(catalogs.resolve(with_moves, CATALOG)).events:
+    for event in record_run(resolve(with_moves, CATALOG)).events:
         if event["kind"] == "conf":
             configurations[event.get("region", 1)] = event["members"]
     assert configurations, "no peer was moved"
@@ -71,7 +70,7 @@ def test_replicas_are_spread_over_the_sites_and_stay_so() -> None:
 
 
 def test_stores_and_driver_are_told() -> None:
-    test = catalogs.resolve(SPEC, CATALOG)
+    test = resolve(SPEC, CATALOG)
     store, driver = (Minitikv().config(test.spec, "n5"), Minitikv().pd_config(test.spec, "n1"))
     assert driver is not None
     assert (driver.replicas, driver.location_labels) == (3, ("zone",))
@@ -100,14 +99,14 @@ def test_stores_and_driver_are_told() -> None:
 )
 def test_what_cannot_be_is_refused(changes: dict[str, Any], kind: type, message: str) -> None:
     with pytest.raises(kind, match=message):
-        catalogs.resolve(msgspec.structs.replace(SPEC, **changes), CATALOG)
+        resolve(msgspec.structs.replace(SPEC, **changes), CATALOG)
 
 
 @pytest.mark.parametrize("seed", [5, 10])
 def test_stores_far_from_each_other_elect_a_leader(seed: int) -> None:
     """These seeds once gave all stores the same election timeout, and nobody ever won."""
     spec = msgspec.structs.replace(SPEC, seed=seed, time_limit_s=2.0)
-    assert any(op.type == "ok" for op in record_run(catalogs.resolve(spec, CATALOG)).history())
+    assert any(op.type == "ok" for op in record_run(resolve(spec, CATALOG)).history())
 
 
 def test_stores_report_regions_as_often_as_the_placement_driver_expects() -> None:

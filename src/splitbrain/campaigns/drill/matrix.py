@@ -41,6 +41,7 @@ from splitbrain.errors import (
 from splitbrain.results.drill.record import Expect
 from splitbrain.runner import catalog as catalogs
 from splitbrain.runner.catalog import Catalog
+from splitbrain.runner.resolve import resolve
 from splitbrain.runner.specify import make_spec, rerun_command
 
 
@@ -221,7 +222,7 @@ def _make_spec(given: Mapping[str, Any], catalog: Catalog) -> tuple[TestSpec, st
     """The test's spec, and what this machine lacks for it."""
     try:
         spec = make_spec(given, catalog)
-        catalogs.resolve(spec, catalog)
+        resolve(spec, catalog)
     except Unsupported as error:
         make_substrate = catalog.substrates[given["on"]]
         if not isinstance(error, NotInstalled) and make_substrate().supports:

@@ -28,15 +28,10 @@ from splitbrain.nemesis.base import FaultInjector
 from splitbrain.nemesis.faults.partition import PartitionOptions
 from splitbrain.nemesis.moments import TriggerOptions, moments
 from splitbrain.nemesis.rotation import RotationOptions
-from splitbrain.runner.catalog import (
-    Catalog,
-    further_nodes,
-    make_system,
-    make_workload,
-    resolve,
-)
+from splitbrain.runner.catalog import Catalog, further_nodes, make_system, make_workload
 from splitbrain.runner.draws import possible_faults, with_draws
 from splitbrain.runner.faults import bundled_faults
+from splitbrain.runner.resolve import resolve
 from splitbrain.runner.specify import faults_of, make_spec, options_of, with_checks
 from splitbrain.substrates.sim.knobs import drawn_world
 from splitbrain.workloads.keys import StalenessOptions

@@ -16,6 +16,7 @@ from splitbrain.contracts.spec import ScheduledFault, TestSpec
 from splitbrain.contracts.workload import TxnOptions
 from splitbrain.errors import Definite, Unsupported
 from splitbrain.runner import catalog
+from splitbrain.runner.resolve import resolve
 from splitbrain.systems.minitikv.faults import cluster_view, stores
 from splitbrain.systems.minitikv.faults.base import AdminActionFault
 from splitbrain.systems.minitikv.faults.regions import key_between
@@ -251,7 +252,7 @@ async def test_a_lever_that_does_nothing_is_denied(stand: Stand, fault: str) -> 
 def refused(workload: str = "register", nodes: int = 5, **changes: Any) -> str:
     spec = TestSpec(workload=workload, substrate="sim", nodes=NODES[:nodes], **changes)
     with pytest.raises(Unsupported) as caught:
-        catalog.resolve(spec, catalog.builtin())
+        resolve(spec, catalog.builtin())
     text = str(caught.value)
     assert "\n" not in text
     return text
@@ -269,7 +270,7 @@ def test_a_raw_run_has_a_placement_driver_only_if_told() -> None:
             nemesis=(name,),
             options={"pd": "beside", "replicas": 3},
         )
-        catalog.resolve(spec, catalog.builtin())
+        resolve(spec, catalog.builtin())
     assert "'gc' needs transactions" in refused(nemesis=("gc",), options={"pd": "beside"})
     for option in ({"targets": "leader,pd-leader"}, {"shapes": "isolate-pd-leader"}):
         assert "needs a placement driver" in refused(nemesis=("kill",), options=option)
@@ -291,7 +292,7 @@ def test_three_replicas_on_more_stores_leave_somewhere(more: dict[str, Any]) -> 
         spec = TestSpec(
             workload="append", substrate="sim", nodes=NODES, nemesis=(name,), **more
         )
-        catalog.resolve(spec, catalog.builtin())
+        resolve(spec, catalog.builtin())
 
 
 # --- keys -----------------------------------------------------------------------------------------

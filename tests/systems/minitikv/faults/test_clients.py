@@ -12,6 +12,7 @@ from splitbrain.contracts.spec import ScheduledFault, TestSpec
 from splitbrain.errors import Unsupported
 from splitbrain.history.history import History
 from splitbrain.runner import catalog
+from splitbrain.runner.resolve import resolve
 from tests.nemesis.conftest import (
     Deaf,
     Stand,
@@ -145,4 +146,4 @@ async def test_what_does_nothing_is_denied(stand: Stand) -> None:
 def test_only_transactions_have_steps() -> None:
     spec = TestSpec(workload="register", substrate="sim", nemesis=("client-pause",))
     with pytest.raises(Unsupported, match="'client-pause' needs transactions"):
-        catalog.resolve(spec, CATALOG)
+        resolve(spec, CATALOG)

@@ -8,6 +8,7 @@ import pytest
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import RequestError, Unsupported
 from splitbrain.runner import catalog
+from splitbrain.runner.resolve import resolve
 from splitbrain.systems.minitikv.faults import cluster_view
 from splitbrain.systems.minitikv.node_roles import MEMBERS
 from tests.nemesis.conftest import Deaf, Stand, effects, nemesis_of, on
@@ -98,28 +99,30 @@ async def test_members_apart_are_targets_of_their_own(stand: Stand) -> None:
     assert ends == {frozenset((i, j)) for i in NODES[:5] for j in MEMBERS}
 
 
-def resolve(
+def resolve_test(
     workload: str = "append", nodes: tuple[str, ...] = NODES, **changes: object
 ) -> None:
     faults = changes.pop("nemesis", ())
     spec = TestSpec(
         workload=workload, substrate="sim", nodes=nodes, nemesis=faults, options=changes
     )
-    catalog.resolve(spec, catalog.builtin())
+    resolve(spec, catalog.builtin())
 
 
 def test_what_cannot_be_is_refused() -> None:
     with pytest.raises(Unsupported, match=r"spares=1: .* give it one by --option pd=beside"):
-        resolve("register", spares=1)
-    resolve("register", pd="beside", spares=1, nemesis=("add-store", "split", "pd-transfer"))
+        resolve_test("register", spares=1)
+    resolve_test(
+        "register", pd="beside", spares=1, nemesis=("add-store", "split", "pd-transfer")
+    )
     with pytest.raises(RequestError, match="takes the last 3 of 3 nodes"):
-        resolve(nodes=MEMBERS, pd="apart")
+        resolve_test(nodes=MEMBERS, pd="apart")
     with pytest.raises(RequestError, match="pd=between: one of beside, apart is needed"):
-        resolve(pd="between")
+        resolve_test(pd="between")
     with pytest.raises(RequestError, match="spares=5 must be a number below 5"):
-        resolve(pd="apart", spares=5)
+        resolve_test(pd="apart", spares=5)
     with pytest.raises(Unsupported, match="'add-store' needs a spare store"):
-        resolve(pd="apart", nemesis=("add-store",))
+        resolve_test(pd="apart", nemesis=("add-store",))
     with pytest.raises(Unsupported, match="'replace-store' needs a spare store"):
-        resolve(pd="apart", nemesis=("replace-store",))
-    resolve(pd="apart", replicas=3, nemesis=("remove-store", "replace-store"))
+        resolve_test(pd="apart", nemesis=("replace-store",))
+    resolve_test(pd="apart", replicas=3, nemesis=("remove-store", "replace-store"))

@@ -14,6 +14,7 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import Definite
 from splitbrain.runner import catalog as catalogs
 from splitbrain.runner.judge import judge_run
+from splitbrain.runner.resolve import resolve
 from splitbrain.systems.minitikv.workloads.edge import edge
 from tests.runs import record_run
 
@@ -23,7 +24,7 @@ CATALOG = catalogs.builtin()
 def judge_spec(spec: TestSpec, deliver_: Any = deliver) -> Result:
     workloads = {"edge": partial(edge, deliver=deliver_)}
     catalog = msgspec.structs.replace(CATALOG, workloads=workloads)
-    test = catalogs.resolve(spec, catalog)
+    test = resolve(spec, catalog)
     history = record_run(test).history()
     return judge_run(catalogs.parts_of(test.spec, catalog), history)
 

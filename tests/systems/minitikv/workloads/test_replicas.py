@@ -14,8 +14,9 @@ from splitbrain.cluster.store.peer import Peer
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import RequestError, Unsupported
 from splitbrain.harness.generator import invocations
-from splitbrain.runner.catalog import builtin, resolve
+from splitbrain.runner.catalog import builtin
 from splitbrain.runner.request import run_trial
+from splitbrain.runner.resolve import resolve
 from splitbrain.systems.minitikv.system import Minitikv
 from splitbrain.systems.minitikv.workloads.replicas import FinalComparison
 from tests.runs import run_in_memory
