@@ -8,9 +8,8 @@ import msgspec
 import pytest
 
 from splitbrain.contracts.fault import Fault
-from splitbrain.contracts.nemesis import FaultPackage
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.test import Test
+from splitbrain.contracts.test import FaultPackage, Test
 from splitbrain.contracts.testbed import NodeCrash, NodeState
 from splitbrain.contracts.workload import Workload
 from splitbrain.errors import Definite, NodeFailed

@@ -16,10 +16,9 @@ import pytest
 
 from splitbrain.checkers.verdict import Result
 from splitbrain.contracts.fault import Fault, Injection
-from splitbrain.contracts.nemesis import Nemesis
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import RunningSystem
-from splitbrain.contracts.test import World
+from splitbrain.contracts.test import Nemesis, World
 from splitbrain.contracts.testbed import RunInfo, Substrate, Testbed
 from splitbrain.env.random import Random, Stream
 from splitbrain.harness.context import NEMESIS_ONLY, Context

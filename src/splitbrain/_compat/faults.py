@@ -15,9 +15,8 @@ import msgspec
 from splitbrain.contracts.discovery import Table
 from splitbrain.contracts.fault import Fault, Injection, Proof
 from splitbrain.contracts.generator import Generator
-from splitbrain.contracts.nemesis import FaultPackage
 from splitbrain.contracts.option import Option
-from splitbrain.contracts.test import World
+from splitbrain.contracts.test import FaultPackage, World
 from splitbrain.env.random import Random, Stream
 from splitbrain.errors import HarnessError, whose
 from splitbrain.harness.validate import check_awaitable, short_repr

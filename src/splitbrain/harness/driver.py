@@ -26,9 +26,8 @@ from splitbrain.checkers.durability import Ledger
 from splitbrain.checkers.earned import OVERDUE
 from splitbrain.checkers.invariants import BROKEN
 from splitbrain.contracts.generator import Generator
-from splitbrain.contracts.nemesis import FaultPackage
 from splitbrain.contracts.spec import ScheduledFault
-from splitbrain.contracts.test import Recorder, Test
+from splitbrain.contracts.test import FaultPackage, Recorder, Test
 from splitbrain.contracts.testbed import NodeCrash, RunInfo
 from splitbrain.errors import HarnessError, SplitbrainError
 from splitbrain.harness.context import thread_bit

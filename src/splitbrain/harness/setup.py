@@ -8,10 +8,9 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from typing import Any, Final, TypeVar
 
-from splitbrain.contracts.nemesis import FaultPackage, Nemesis
 from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.contracts.system import RunningSystem, fault_model_of, longest_op_timeout_s
-from splitbrain.contracts.test import Recorder, Test, World
+from splitbrain.contracts.test import FaultPackage, Nemesis, Recorder, Test, World
 from splitbrain.contracts.testbed import RunInfo, Testbed
 from splitbrain.env.tasks import end_tasks
 from splitbrain.errors import CannotError, HarnessError, NodeFailed, SplitbrainError, mistake_in

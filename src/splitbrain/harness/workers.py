@@ -17,7 +17,7 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.contracts.nemesis import Nemesis
+from splitbrain.contracts.test import Nemesis
 from splitbrain.contracts.workload import Client
 from splitbrain.errors import UNTOLD, Definite, HarnessError, Undecodable, Undetermined
 from splitbrain.harness.validate import (

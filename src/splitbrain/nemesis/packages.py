@@ -12,8 +12,7 @@ import msgspec
 from splitbrain.checkers.bands import ONE_SHOT
 from splitbrain.contracts.fault import Injection, Proof
 from splitbrain.contracts.generator import PENDING, Context, Emit, Generator, Pending
-from splitbrain.contracts.nemesis import FaultPackage
-from splitbrain.contracts.test import World
+from splitbrain.contracts.test import FaultPackage, World
 from splitbrain.errors import HarnessError
 from splitbrain.harness.heal import HEAL_ALL, heal_and_restart
 from splitbrain.harness.phases import scheduled_id

@@ -19,7 +19,7 @@ from splitbrain.checkers.kinds import REPLICAS
 from splitbrain.checkers.verdict import Result
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import System, with_defaults
-from splitbrain.contracts.topology import site_of
+from splitbrain.contracts.testbed import site_of
 from splitbrain.history.history import History
 
 SHARD_FIELD: Final = "region"

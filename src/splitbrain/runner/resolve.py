@@ -18,8 +18,7 @@ from splitbrain.contracts.shared_options import (
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import System, fault_model_of
 from splitbrain.contracts.test import Test
-from splitbrain.contracts.testbed import Substrate
-from splitbrain.contracts.topology import TOPOLOGIES
+from splitbrain.contracts.testbed import TOPOLOGIES, Substrate
 from splitbrain.errors import (
     NotInstalled,
     RequestError,

@@ -10,8 +10,7 @@ from typing import Any
 import pytest
 
 from splitbrain.contracts.fault import Fault, Shape
-from splitbrain.contracts.nemesis import Nemesis
-from splitbrain.contracts.test import World
+from splitbrain.contracts.test import Nemesis, World
 from splitbrain.contracts.testbed import Program, Testbed
 from splitbrain.env.random import Random
 from splitbrain.history.op import NEMESIS, Op

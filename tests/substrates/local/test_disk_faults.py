@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from splitbrain.contracts.nemesis import Nemesis
+from splitbrain.contracts.test import Nemesis
 from splitbrain.contracts.testbed import NodeCrash, Program, Testbed
 from splitbrain.history.op import NEMESIS, Op
 from splitbrain.substrates.lossy_disk.client import why_impossible

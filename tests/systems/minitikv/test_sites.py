@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.topology import site_of
+from splitbrain.contracts.testbed import site_of
 from splitbrain.errors import RequestError, Unsupported
 from splitbrain.history.history import History
 from splitbrain.runner import catalog as catalogs

@@ -18,8 +18,7 @@ from typing import Any, ClassVar
 import msgspec
 
 from splitbrain.contracts.fault import Cut, Fault, Injection, Proof, Shape
-from splitbrain.contracts.testbed import LinkCount
-from splitbrain.contracts.topology import distance_ms
+from splitbrain.contracts.testbed import LinkCount, distance_ms
 from splitbrain.env.random import Stream
 from splitbrain.nemesis.base import FaultInjector
 from splitbrain.nemesis.faults.partition import CLIENT, UNDIALLED, undialled

@@ -14,7 +14,7 @@ import msgspec
 from splitbrain.checkers.time_text import shorten_times
 from splitbrain.checkers.verdict import Result
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.topology import distance_ms, site_of
+from splitbrain.contracts.testbed import distance_ms, site_of
 from splitbrain.history.history import History
 from splitbrain.history.op import Op
 from splitbrain.results.anomalies import leaves

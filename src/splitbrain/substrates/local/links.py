@@ -26,8 +26,7 @@ import msgspec
 
 from splitbrain.contracts.fault import Cut, Shape, combined
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.testbed import LinkCount, RunInfo
-from splitbrain.contracts.topology import distance_ms, jitter_ms, site_of
+from splitbrain.contracts.testbed import LinkCount, RunInfo, distance_ms, jitter_ms, site_of
 from splitbrain.env.random import Random
 from splitbrain.errors import UnknownName, Unsupported
 from splitbrain.substrates.addresses import split_address

@@ -12,8 +12,7 @@ from typing import Literal
 from splitbrain.contracts.fault import Fault
 from splitbrain.contracts.option import option
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.testbed import Links, Program, RunInfo
-from splitbrain.contracts.topology import site_of
+from splitbrain.contracts.testbed import Links, Program, RunInfo, site_of
 from splitbrain.errors import HostError, RequestError
 from splitbrain.substrates.heal import end_labelled
 from splitbrain.substrates.local.links import (
@@ -23,6 +22,7 @@ from splitbrain.substrates.local.links import (
     open_site_proxies,
     proxy_name,
 )
+from splitbrain.substrates.local.node import LocalHost
 from splitbrain.substrates.proxy import LinkSpec
 from splitbrain.substrates.proxy.client import Proxies
 from splitbrain.substrates.real.links import CLIENT, Link

@@ -6,7 +6,7 @@ the disks, and ``node`` the nodes.  ``testbed`` combines them, and ``knobs`` has
 
 from __future__ import annotations
 
-from splitbrain.contracts import topology
+from splitbrain.contracts import testbed as topology
 from splitbrain.contracts.shared_options import TestbedOptions
 from splitbrain.substrates.sim.knobs import KnobOptions, SimOptions
 from splitbrain.substrates.sim.testbed import SimSubstrate

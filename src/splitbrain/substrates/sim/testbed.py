@@ -21,8 +21,15 @@ from splitbrain.contracts.fault import Fault
 from splitbrain.contracts.option import milliseconds_by_node
 from splitbrain.contracts.shared_options import TestbedOptions
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.testbed import UNCAUGHT, Links, NodeCrash, Program, RunInfo
-from splitbrain.contracts.topology import distance_ms, jitter_ms
+from splitbrain.contracts.testbed import (
+    UNCAUGHT,
+    Links,
+    NodeCrash,
+    Program,
+    RunInfo,
+    distance_ms,
+    jitter_ms,
+)
 from splitbrain.env import Env, Shell
 from splitbrain.env.places import watch
 from splitbrain.errors import Definite, HarnessError, Undetermined, error_with_origin

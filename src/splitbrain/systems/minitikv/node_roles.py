@@ -22,7 +22,7 @@ from typing import Literal
 
 from splitbrain.contracts.option import Options, option
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.topology import site_of
+from splitbrain.contracts.testbed import site_of
 from splitbrain.errors import RequestError, Unsupported
 from splitbrain.systems.minitikv.options import PdOptions
 

@@ -29,8 +29,7 @@ from splitbrain.cluster.messages.pd import AllocId
 from splitbrain.cluster.pd.config import PdConfig
 from splitbrain.contracts.shared_options import ConsistencyOptions, RunOptions
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.testbed import Node, Program, Testbed
-from splitbrain.contracts.topology import site_of
+from splitbrain.contracts.testbed import Node, Program, Testbed, site_of
 from splitbrain.contracts.workload import Kv, Transactions
 from splitbrain.env import Caller, Pacer
 from splitbrain.env.random import Random, Stream

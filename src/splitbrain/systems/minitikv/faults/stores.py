@@ -17,7 +17,7 @@ from typing import ClassVar
 from splitbrain.contracts.fault import Injection, Proof
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import System
-from splitbrain.contracts.topology import site_of
+from splitbrain.contracts.testbed import site_of
 from splitbrain.env.random import Stream
 from splitbrain.nemesis.base import FaultContext
 from splitbrain.nemesis.ledger import Harm
