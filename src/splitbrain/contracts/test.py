@@ -1,4 +1,4 @@
-"""A resolved test: a TestSpec whose names have become objects."""
+"""A resolved test: a TestSpec whose names have become objects, and the nemesis that it runs."""
 
 from __future__ import annotations
 

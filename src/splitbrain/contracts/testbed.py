@@ -9,6 +9,8 @@
 Methods raise ``Unsupported`` for what the substrate cannot do, and ``NodeFailed`` for a node that does
 not come up.  All faults and heals are idempotent: killing a dead node or healing a healed cut does
 nothing.
+
+The functions at the end give the sites of nodes and the permanent delays between them.
 """
 
 from __future__ import annotations
@@ -515,7 +517,14 @@ TOPOLOGIES: Mapping[str, tuple[str, ...]] = {"3dc": ("dc1", "dc2", "dc3")}
 
 
 def site_of(spec: TestSpec, node: str) -> str:
-    """The site of a node; empty if the topology has none."""
+    """The site of a node; empty if the topology has none.
+
+    >>> spec = TestSpec(workload="append", nodes=("n1", "n2", "n3", "n4"), topology="3dc")
+    >>> [site_of(spec, node) for node in spec.nodes], site_of(TestSpec(workload="append"), "n1")
+    (['dc1', 'dc2', 'dc3', 'dc1'], '')
+    >>> distance_ms(spec, "n1", "n2"), distance_ms(spec, "n1", "n4")
+    (20.0, 0.0)
+    """
     sites = TOPOLOGIES.get(spec.topology, ())
     return sites[spec.nodes.index(node) % len(sites)] if sites else ""
 
