@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import math
+from collections import defaultdict
 from pathlib import Path
 from typing import Any, Literal
 
@@ -16,7 +17,8 @@ from splitbrain.contracts.option import Options, option
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import System, longest_op_timeout_s
 from splitbrain.errors import RequestError
-from splitbrain.runner.catalog import builtin
+from splitbrain.runner.catalog import builtin, builtin_options
+from splitbrain.runner.plugins import FIRST, load_module
 
 SOURCE = Path(splitbrain.__file__).parent
 SCRIPTS = Path(__file__).parents[2] / "scripts"
@@ -173,3 +175,23 @@ def test_a_wrong_system_flag_is_rejected(kind: str, system: str, message: str) -
     result = CliRunner().invoke(main, ["list", kind, "--system", system])
     assert result.exit_code == 2
     assert message in result.stderr
+
+
+def test_each_bundled_option_has_one_complete_declaration() -> None:
+    variants = defaultdict(set)
+    for options in builtin_options().by_module().values():
+        for name, declared in options.items():
+            assert declared.owner, name
+            assert declared.words.endswith("."), name
+            if declared.default not in (None, (), ""):
+                declared.check(
+                    name, declared.default_text() if declared.some_of else declared.default
+                )
+            variants[name].add(declared.by_default(None))
+    assert [name for name, each in variants.items() if len(each) > 1] == []
+    assert variants.keys() >= FIRST
+
+
+def test_the_reference_is_current() -> None:
+    script = load_module(SCRIPTS / "make_options.py")
+    assert script.PAGE.read_text() == script.page(), "run: python scripts/make_options.py"

@@ -145,8 +145,8 @@ def _visits_text(place: PlaceCoverage | None) -> str:
 def listing(kind: str, catalog: Catalog) -> Sequence[tuple[str, ...]]:
     """Rows of name and description, for bugs of ``BUG_FIELDS``."""
     from splitbrain.campaigns.drill.matrix import shipped
-    from splitbrain.cluster.failpoints import PD_POINTS, STORE_POINTS
     from splitbrain.commands.option_listing import entries
+    from splitbrain.contracts.discovery import Table
     from splitbrain.contracts.system import with_defaults
 
     if kind not in KINDS:
@@ -164,7 +164,8 @@ def listing(kind: str, catalog: Catalog) -> Sequence[tuple[str, ...]]:
             for bug in _bugs(catalog.systems[name]())
         ]
     if kind == "failpoints":
-        return [*STORE_POINTS.items(), *PD_POINTS.items()]
+        tables = Table[str]("FAILPOINTS", "nemesis.faults").by_module().values()
+        return [row for table in tables for row in table.items()]
     if kind in ("places", "moments"):
         return [
             (place.name, _description(place))

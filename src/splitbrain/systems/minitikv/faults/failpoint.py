@@ -202,3 +202,4 @@ class FailPoint(FaultInjector):
 
 
 NEMESES = {"failpoint": FailPoint}
+FAILPOINTS = {**STORE_POINTS, **PD_POINTS}

@@ -1,0 +1,135 @@
+"""A plugin of every kind that imports only the public API: a service that stores the highest bid."""
+
+import asyncio
+
+import splitbrain as sb
+from splitbrain import generators as gen
+
+
+class AuctionOptions(sb.Options, owner="auction"):
+    highest_bid: int = sb.option(1000, "Upper bound of the bids.", between=(1, 10**9))
+    last_bid_wins: bool = sb.option(False, "Seed a bug: a lower bid replaces a higher one.")
+
+
+class Auction(sb.System):
+    """One number in memory.  It is its own running system and session."""
+
+    name = "auction"
+    vocabularies = frozenset({"bids"})
+
+    async def start(self, spec, testbed, random, pacer):
+        self.options, self.highest, self.closed = AuctionOptions.of(spec), 0, False
+        return self
+
+    async def ready(self):
+        pass
+
+    async def primaries(self):
+        return []
+
+    async def probes(self):
+        return {}
+
+    async def stop(self):
+        pass
+
+    async def bids(self, node):
+        return self
+
+    async def call(self, bid):
+        await asyncio.sleep(0.01)
+        if self.closed:
+            raise sb.Definite("closed")
+        if bid is not None:
+            self.highest = bid if self.options.last_bid_wins else max(bid, self.highest)
+        return self.highest
+
+
+class Bidder:
+    def __init__(self, open_session, session=None):
+        self.open_session, self.session = open_session, session
+
+    async def open(self, node):
+        return Bidder(self.open_session, await self.open_session(node))
+
+    async def invoke(self, op):
+        highest = await self.session.call(op.value)
+        value = highest if op.f == "read" else op.value
+        return sb.Op(process=op.process, type="ok", f=op.f, value=value)
+
+    async def setup(self):
+        pass
+
+    teardown = close = setup
+
+
+class HighestBid(sb.SequentialObject):
+    """bid, read: the highest bid so far."""
+
+    name, functions, observing, initial = "highest-bid", ("bid", "read"), ("read",), 0
+
+    def apply(self, state, f, value):
+        return (state, state) if f == "read" else (max(state, value), sb.ANY)
+
+
+class NoRetreat:
+    """No process reads a lower bid than it has read before."""
+
+    def check(self, history, options, budget):
+        latest = {}
+        for op in history:
+            if op.type == "ok" and op.f == "read":
+                if op.value < latest.get(op.process, 0):
+                    anomaly = sb.Anomaly(
+                        kind="retreat", explanation="a bid fell", ops=(op.index,)
+                    )
+                    return sb.Result(
+                        verdict="invalid", summary="a bid fell", anomalies=(anomaly,)
+                    )
+                latest[op.process] = op.value
+        return sb.Result(verdict="valid", summary="no bid fell")
+
+
+def bidding(spec):
+    """Random bids and reads."""
+    most = AuctionOptions.of(spec).highest_bid
+    return sb.Workload(
+        name="bidding",
+        vocabulary="bids",
+        generator=gen.mix(
+            lambda test, ctx: {"f": "bid", "value": ctx.random.randint(1, most)},
+            gen.repeat({"f": "read"}),
+        ),
+        client=Bidder,
+        checkers={"order": sb.LinearizableChecker(HighestBid()), "no-retreat": NoRetreat()},
+        functions=("bid", "read"),
+    )
+
+
+class Recess(sb.FaultInjector):
+    name = "recess"
+    description = "the auction rejects all requests"
+
+    def draw(self, stream):
+        return sb.Injection(self.name, ("n1",))
+
+    async def start(self, injection):
+        auction = self.world.running
+
+        async def reopen():
+            auction.closed = False
+
+        self.record(injection, nodes=injection.targets, undo=reopen)
+        auction.closed = True
+        try:
+            observed = f"a read returned {await auction.call(None)}"
+        except sb.Definite as error:
+            observed = error.code
+        return [sb.Proof(target="n1", effective=observed == "closed", observed=observed)]
+
+
+SYSTEMS = {"auction": Auction}
+WORKLOADS = {"bidding": bidding}
+MODELS = {"highest-bid": HighestBid}
+NEMESES = {"recess": Recess}
+OPTIONS = AuctionOptions.declarations()

@@ -1,0 +1,104 @@
+"""A test of another system loads neither minitikv nor gRPC."""
+
+from __future__ import annotations
+
+import json
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from splitbrain.errors import Unsupported
+from splitbrain.runner.catalog import builtin, load
+from splitbrain.runner.resolve import resolve
+from splitbrain.runner.specify import make_spec
+from splitbrain.systems.postgres.system import find_binaries
+
+PLUGIN = Path(__file__).parents[1] / "public_plugin.py"
+UNWANTED = ("splitbrain.cluster", "splitbrain.systems.minitikv", "grpc", "google.protobuf")
+
+PROGRAM = """
+import atexit, json, sys
+atexit.register(lambda: print(json.dumps(sorted(sys.modules))))
+from splitbrain.cli import main
+main()
+"""
+
+
+def splitbrain(command: str, cwd: Path) -> tuple[str, list[str]]:
+    """The output of a command, and the unwanted modules that it has loaded."""
+    done = subprocess.run(
+        [sys.executable, "-c", PROGRAM, *command.split()],
+        cwd=cwd,
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    output, _, modules = done.stdout.rstrip().rpartition("\n")
+    unwanted = [name for name in json.loads(modules) if name.startswith(UNWANTED)]
+    return output + done.stderr, unwanted
+
+
+@pytest.fixture
+def postgres() -> None:
+    pytest.importorskip("psycopg", reason="pip install 'splitbrain[postgres]'")
+    try:
+        find_binaries()
+    except Unsupported as error:
+        pytest.skip(str(error))
+
+
+@pytest.mark.processes
+@pytest.mark.usefixtures("postgres")
+def test_a_run_of_postgres_and_its_check(tmp_path: Path) -> None:
+    output, unwanted = splitbrain(
+        "run append --system postgres --nodes 1 --nemesis all --nemesis-interval 1 --time-limit 4 "
+        "--seed 1 --option isolation=serializable --option synchronous-commit=on",
+        tmp_path,
+    )
+    assert "server  PostgreSQL" in output
+    assert "start-" in (tmp_path / "store/latest/faults.jsonl").read_text()
+    assert unwanted == []
+    for command in ("check store/latest", "report store/latest"):
+        output, unwanted = splitbrain(command, tmp_path)
+        assert ("splitbrain: " in output, unwanted) == (False, []), output
+
+
+@pytest.mark.skipif(shutil.which("redis-server") is None, reason="apt install redis-server")
+@pytest.mark.parametrize("workload", ["register", "bank", "queue"])
+def test_a_dry_run_of_redis(workload: str, tmp_path: Path) -> None:
+    output, unwanted = splitbrain(
+        f"run {workload} --system redis --nodes 3 --nemesis all -o appendfsync=always --dry-run",
+        tmp_path,
+    )
+    assert ("splitbrain: " in output, unwanted) == (False, []), output
+
+
+def test_a_run_of_a_plugin_with_its_own_options(tmp_path: Path) -> None:
+    shutil.copy(PLUGIN, tmp_path)
+    output, unwanted = splitbrain(
+        f"run bidding --load {PLUGIN.name} --system auction --on sim --nodes 1 --time-limit 3 "
+        "--nemesis all,recess --nemesis-interval 1 --option highest-bid=9 --seed 1",
+        tmp_path,
+    )
+    assert "\nVALID: " in output
+    assert unwanted == []
+
+
+def test_an_unknown_name_is_compared_with_those_of_all_systems(tmp_path: Path) -> None:
+    output, unwanted = splitbrain("run register --system postgres -o split-key=3", tmp_path)
+    assert "split-keys" in output
+    assert "splitbrain.systems.minitikv" in unwanted
+
+
+def test_a_plugin_keeps_its_values_for_an_option_of_the_first_release(tmp_path: Path) -> None:
+    plugin = tmp_path / "mine.py"
+    plugin.write_text(
+        PLUGIN.read_text() + "OPTIONS = {'replicas': 'Names.', 'port': 'A name.'}\n"
+    )
+    catalog = load([str(plugin)], builtin())
+    options = {"replicas": "eu,us", "port": "http"}
+    settings = {"workload": "bidding", "system": "auction", "on": "sim", "options": options}
+    assert resolve(make_spec(settings, catalog), catalog).spec.options == options

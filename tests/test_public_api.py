@@ -1,0 +1,167 @@
+"""The public API: its names, that documentation uses no others, and that it is enough for plugins."""
+
+from __future__ import annotations
+
+import ast
+import doctest
+import re
+import subprocess
+import sys
+from collections.abc import Iterator
+from importlib import import_module
+from pathlib import Path
+
+import pytest
+
+import splitbrain
+from splitbrain.commands.new import write_system
+from splitbrain.runner.catalog import builtin
+
+ROOT = Path(__file__).parents[1]
+SOURCE = Path(splitbrain.__file__).parent
+PLUGIN = Path(__file__).with_name("public_plugin.py")
+REFERENCE = ROOT / "docs" / "api.md"
+
+PUBLIC = {
+    "splitbrain": """
+        ANY Agreement Anomaly Budget CannotError Checker Definite Dialect EndpointSystem Fault
+        FaultInjector Harm HarnessError History Injection KvClient Limit LinearizableChecker Op
+        Options Place Program ProgramSystem Proof RequestError Result RunResult SequentialObject
+        Shape SqlSystem Stream System Taken TestSpec Undecodable Undetermined Unsupported
+        Versioned Workload __version__ bundled check fault kv_ops option outcome run stand_in
+    """,
+    "splitbrain.generators": """
+        Context Emit Generator PENDING Promise Random any_of cache clients concat
+        concurrency_limit concurrent_keys cycle cycle_times delay each_process each_thread f_map
+        filter flip_flop imperfect instant invocations lazily lift limit log map mix nemesis
+        on_threads on_update once perfect perfect_info phases process_limit repeat reserve
+        sequential_keys shortest_any simulate sleep stagger synchronize then time_limit trace
+        until_ok
+    """,
+    "splitbrain.cluster": "Client ClientOptions Tls TxnOptions connect",
+}
+
+
+@pytest.mark.parametrize("name", PUBLIC)
+def test_the_public_names_are_exactly_these(name: str) -> None:
+    module = import_module(name)
+    assert sorted(module.__all__) == sorted(PUBLIC[name].split())
+    assert all(hasattr(module, each) for each in module.__all__)
+
+
+def test_no_other_module_has_a_list_of_exports() -> None:
+    files = [
+        path.relative_to(SOURCE).as_posix()
+        for path in sorted(SOURCE.rglob("*.py"))
+        if re.search(r"^__all__\b", path.read_text(), re.MULTILINE)
+    ]
+    assert files == ["__init__.py", "cluster/__init__.py", "generators.py"]
+
+
+@pytest.mark.parametrize("name", ["splitbrain", "splitbrain.cluster"])
+def test_type_checkers_see_the_objects_that_are_loaded_lazily(name: str) -> None:
+    module = import_module(name)
+    tree = ast.parse(Path(module.__file__).read_text())
+    (block,) = (node for node in tree.body if isinstance(node, ast.If))
+    homes = {alias.name: node.module for node in block.body for alias in node.names}
+    assert homes == module._HOMES
+    assert homes.keys() == set(module.__all__) - {"__version__"}
+
+
+def test_importing_the_package_loads_no_other_module_of_it() -> None:
+    code = "import sys, splitbrain; print(*(m for m in sys.modules if 'splitbrain' in m))"
+    # Without the site directory, an import of any dependency fails.
+    output = subprocess.check_output([sys.executable, "-S", "-c", code], cwd=SOURCE.parent)
+    assert output == b"splitbrain\n"
+
+
+def test_the_reference_has_every_name() -> None:
+    documented = set(re.findall(r"`(\w+)[`(]", REFERENCE.read_text()))
+    assert {*splitbrain.__all__, *PUBLIC["splitbrain.cluster"].split()} - documented == set()
+
+
+def test_the_examples_of_the_reference_work(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    text = REFERENCE.read_text().replace("```", "")
+    examples = doctest.DocTestParser().get_doctest(text, {}, REFERENCE.name, None, 0)
+    failed, tried = doctest.DocTestRunner(optionflags=doctest.ELLIPSIS).run(examples)
+    assert (failed, tried > 10) == (0, True)
+
+
+def internal_names(text: str) -> Iterator[str]:
+    """What a text imports from splitbrain, or takes from ``sb``, that is not public."""
+    imports = r"\bfrom (splitbrain[\w.]*) import (\([^)]*\)|[\w*]+(?: as \w+)?(?:, \w+)*)"
+    used = [
+        (module, name.split()[0])
+        for module, names in re.findall(imports, text)
+        for name in names.strip("()\n ,").split(",")
+    ]
+    used += [
+        (module, "*") for module in re.findall(r"(?<!\w )\bimport (splitbrain[\w.]*)", text)
+    ]
+    used += [("splitbrain", name) for name in re.findall(r"\bsb\.(\w+)", text)]
+    for module, name in used:
+        is_public = module in PUBLIC and name in ("*", *PUBLIC[module].split())
+        if not is_public and f"{module}.{name}" not in PUBLIC:
+            yield f"{module}.{name}"
+
+
+def test_documentation_and_generated_plugins_import_only_public_names(tmp_path: Path) -> None:
+    sample = (
+        "import splitbrain.cli\nfrom splitbrain import Op, cli\nfrom splitbrain.cli import main"
+    )
+    assert len(list(internal_names(sample))) == 3
+    for number in range(4):
+        write_system(
+            f"mine{number}", tmp_path, builtin(), endpoints=number > 1, sql=number % 2 == 1
+        )
+    files = [ROOT / "README.md", PLUGIN]
+    for directory in (ROOT / "docs", ROOT / "examples", tmp_path):
+        files += [
+            path for path in directory.rglob("*") if path.suffix in (".md", ".py", ".yml")
+        ]
+    assert [
+        (path.name, name) for path in files for name in internal_names(path.read_text())
+    ] == []
+
+
+def run_auction(store: Path | None, **options: object) -> splitbrain.RunResult:
+    return splitbrain.run(
+        "bidding",
+        load=PLUGIN,
+        system="auction",
+        on="sim",
+        nodes=1,
+        nemesis="recess",
+        nemesis_interval=1,
+        time_limit=6,
+        seed=1,
+        options=options,
+        store=store,
+    )
+
+
+def test_a_plugin_of_every_kind_needs_only_the_public_api(tmp_path: Path) -> None:
+    result = run_auction(tmp_path, **{"highest-bid": 50})
+    assert result.verdict == "valid", result.sentence
+    assert max(op.value for op in result.history if op.f == "bid") == 50
+    assert {"start-recess", "stop-recess"} <= {op.f for op in result.history}
+    assert splitbrain.check(result.history, model="highest-bid", load=PLUGIN).verdict == "valid"
+
+    result = run_auction(None, **{"last-bid-wins": True})
+    assert "retreat" in result.kinds
+    assert (
+        splitbrain.check(result.history, model="highest-bid", load=PLUGIN).verdict == "invalid"
+    )
+
+    with pytest.raises(splitbrain.RequestError, match="highest-bid=0: a whole number from 1"):
+        run_auction(None, **{"highest-bid": 0})
+
+
+def test_an_unknown_bundled_name_is_rejected() -> None:
+    with pytest.raises(splitbrain.RequestError, match="register"):
+        splitbrain.bundled("workload", "regitser")
+    with pytest.raises(splitbrain.RequestError, match="workload"):
+        splitbrain.bundled("workloads", "register")
