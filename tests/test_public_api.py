@@ -14,8 +14,8 @@ from pathlib import Path
 import pytest
 
 import splitbrain
-from splitbrain.commands.new import write_system
 from splitbrain.runner.catalog import builtin
+from splitbrain.skeletons.writer import write_system
 
 ROOT = Path(__file__).parents[1]
 SOURCE = Path(splitbrain.__file__).parent

@@ -22,7 +22,6 @@ from splitbrain.substrates.local.links import (
     open_site_proxies,
     proxy_name,
 )
-from splitbrain.substrates.local.node import LocalHost
 from splitbrain.substrates.proxy import LinkSpec
 from splitbrain.substrates.proxy.client import Proxies
 from splitbrain.substrates.real.links import CLIENT, Link
