@@ -7,7 +7,6 @@ from typing import Any
 
 from splitbrain.contracts.option import Option
 from splitbrain.contracts.shared_options import TestbedOptions
-from splitbrain.contracts.spec import TestSpec
 
 SITE_DELAY_MS = TestbedOptions().site_delay_ms
 TOPOLOGY_OPTIONS = {
@@ -20,11 +19,3 @@ def values_of(declared: Mapping[str, Option], given: Mapping[str, Any]) -> dict[
     return {name: option.default for name, option in declared.items()} | dict(given)
 
 
-def replicas_of(spec: TestSpec, stores: int) -> int:
-    """How many replicas of each region a placement driver keeps if it starts with that many stores.
-
-    The option ``replicas``; by default one in each of three sites, or else five, but always an odd
-    number that is not larger than ``stores``.
-    """
-    default_max = 3 if spec.topology else 5
-    return int(spec.options.get("replicas", min(default_max, stores - 1 + stores % 2)))
