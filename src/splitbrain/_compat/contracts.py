@@ -17,5 +17,3 @@ TOPOLOGY_OPTIONS = {
 def values_of(declared: Mapping[str, Option], given: Mapping[str, Any]) -> dict[str, Any]:
     """The given options, with the defaults of the declared options that are not given."""
     return {name: option.default for name, option in declared.items()} | dict(given)
-
-

@@ -11,7 +11,8 @@ from splitbrain.cluster.config import KNOBS
 from splitbrain.cluster.pd.config import PD_KNOBS
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import RequestError
-from splitbrain.runner.catalog import builtin, resolve
+from splitbrain.runner.catalog import builtin
+from splitbrain.runner.resolve import resolve
 from splitbrain.systems.minitikv.system import Minitikv
 
 
