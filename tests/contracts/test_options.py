@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import ast
 import json
 import math
 from collections import defaultdict
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, Literal
 
@@ -195,3 +197,33 @@ def test_each_bundled_option_has_one_complete_declaration() -> None:
 def test_the_reference_is_current() -> None:
     script = load_module(SCRIPTS / "make_options.py")
     assert script.PAGE.read_text() == script.page(), "run: python scripts/make_options.py"
+
+
+def reads_by_string(source: str, names: set[str]) -> Iterator[str]:
+    """Expressions that look up a key in a spec's options, or an option's name in any ``options``."""
+    for node in ast.walk(ast.parse(source)):
+        match node:
+            case (
+                ast.Subscript(value=table, slice=key, ctx=ast.Load())
+                | ast.Call(func=ast.Attribute(value=table, attr="get"), args=[key, *_])
+                | ast.Compare(left=key, ops=[ast.In() | ast.NotIn()], comparators=[table])
+            ):
+                text = ast.unparse(table)
+                is_named = isinstance(key, ast.Constant) and key.value in names
+                if text.endswith("spec.options") or (text.endswith("options") and is_named):
+                    yield ast.unparse(node)
+
+
+def test_no_option_is_read_by_string() -> None:
+    names = set(builtin().options)
+    sample = (
+        'spec.options.get(name); options["keys"]; "keys" in run.options; options["keys"] = 1'
+    )
+    assert len(list(reads_by_string(sample, names))) == 3
+    found = [
+        f"{path.relative_to(SOURCE)}: {expression}"
+        for path in sorted(SOURCE.rglob("*.py"))
+        if "_compat" not in path.parts
+        for expression in reads_by_string(path.read_text(), names)
+    ]
+    assert not found, "read an attribute of an Options class instead:\n" + "\n".join(found)

@@ -8,11 +8,10 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from importlib import import_module
 from typing import Any
 
 import msgspec
-
-from splitbrain.errors import RequestError
 
 FORMAT = 1
 """Version of a run directory's layout; a reader refuses a higher one (NewerStore)."""
@@ -71,6 +70,13 @@ class LeftOut(msgspec.Struct, frozen=True, kw_only=True):
     why: str
 
 
+def _released_attribute(name: str) -> property:
+    """An attribute of ``TestSpec`` that only old programs use; ``_compat`` computes it."""
+    return property(
+        lambda spec: getattr(import_module("splitbrain._compat.contracts"), name)(spec)
+    )
+
+
 class TestSpec(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """Names and options of everything in one test.
 
@@ -116,28 +122,5 @@ class TestSpec(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     timestamps: bool = True
     format: int = FORMAT
 
-    def per_node(self, option: str) -> Mapping[str, float]:
-        """An option that gives nodes numbers, such as ``slow-disks=n1=20,n3=5``; empty if not given.
-
-        Raises:
-            RequestError: it is not of that form, or a name is no node's.
-        """
-        numbers: dict[str, float] = {}
-        for pair in filter(None, str(self.options.get(option, "")).split(",")):
-            node, _, number = pair.partition("=")
-            try:
-                numbers[node.strip()] = float(number)
-            except ValueError:
-                raise RequestError(
-                    f"option {option}={self.options[option]}: write it as NODE=MS,NODE=MS"
-                ) from None
-            if node.strip() not in self.nodes or not 0 <= numbers[node.strip()] <= 60_000:
-                raise RequestError(
-                    f"option {option}: {pair!r} is no node with a number of milliseconds up to 60000"
-                )
-        return numbers
-
-    @property
-    def driven(self) -> bool:
-        """Is there a placement driver? Transactions need one; raw keys have it by the option ``pd``."""
-        return self.vocabulary == "txn" or "pd" in self.options
+    driven = _released_attribute("driven")
+    per_node = _released_attribute("per_node")
