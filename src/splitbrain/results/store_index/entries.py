@@ -16,6 +16,7 @@ import msgspec
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.env.nesting import decode_record
 from splitbrain.errors import MalformedFile, NewerStore
+from splitbrain.nemesis.rotation import RotationOptions
 from splitbrain.results.drill.cases import headline, is_in_shard, outcome
 from splitbrain.results.drill.record import DrillRecord
 from splitbrain.results.experiment.record import ExperimentRecord
@@ -214,7 +215,7 @@ def _settings_text(spec: TestSpec) -> str:
 
     Under ``--nemesis all`` the seed draws the options, so they are no settings of the user.
     """
-    has_drawn_options = "rotation" in spec.options
+    has_drawn_options = RotationOptions.of(spec).rotation is not None
     options = (
         f"{name}={value}"
         for name, value in sorted(spec.options.items())
