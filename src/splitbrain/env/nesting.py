@@ -17,7 +17,6 @@ from __future__ import annotations
 import contextlib
 import os
 import re
-import tomllib
 from collections.abc import Iterable, Iterator
 from itertools import accumulate
 from typing import Any, Final, TypeVar, overload
@@ -96,6 +95,8 @@ def parse_toml(text: str, path: object) -> dict[str, Any]:
         tomllib.TOMLDecodeError: the text is not TOML.
         MalformedFile: a value is nested too deeply, or a number has too many digits.
     """
+    import tomllib  # every check loads this module, and few read TOML
+
     # Each part of a dotted key is a level, and tomllib needs quadratic memory for such a key.
     brackets = dots = 0
     for token in _TOML_TOKEN.finditer(text):
