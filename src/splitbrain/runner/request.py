@@ -43,7 +43,6 @@ _NOT_ONLY_TEXT: Final = frozenset({"workload", "system", "nemesis", "faults", "o
 
 def run(
     workload: Any,
-    /,
     *,
     store: str | os.PathLike[str] | None = "store",
     progress: Callable[[Progress], None] | None = None,
