@@ -222,7 +222,7 @@ def test_a_family_of_a_plugin_runs(tmp_path: Path, one_shot: bool) -> None:
         workload="register", substrate="sim", nemesis=("turmoil",), time_limit_s=15, rate_hz=5
     )
     test = catalog.resolve(spec, catalog.load([str(path)], catalog.builtin()))
-    bands = fault_bands(record_run(test, None).history)
+    bands = fault_bands(record_run(test, None).history())
     assert {(band.fault, band.once, *effects(band.value)) for band in bands} == {
         ("unrest", one_shot, True)
     }

@@ -4,6 +4,8 @@ A run is judged by its workload's checkers, by ``undecodable`` and ``node-crash`
 ``earned``: if the run tested nothing, a valid history is ``unknown``.  ``availability``,
 ``unhandled`` and ``stats`` add figures.  A history file is judged by its model, and by
 ``undecodable`` if it holds undecodable answers.
+
+Modules that only runs need are imported inside functions, so that the check of a file starts quickly.
 """
 
 from __future__ import annotations
@@ -17,14 +19,12 @@ import time
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from types import FrameType
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
 from splitbrain.checkers.budget import Budget, BudgetExhausted
 from splitbrain.checkers.compose import Except, compose
-from splitbrain.checkers.durability import DURABILITY
-from splitbrain.checkers.earned import Earned, Expectation
 from splitbrain.checkers.invariants import InvariantChecker, breaks_invariants
 from splitbrain.checkers.kinds import NODE_INVARIANTS, REPLICAS
 from splitbrain.checkers.lost_table import LOST_TABLE, LostTableChecker, misses_table
@@ -38,11 +38,12 @@ from splitbrain.errors import BadOperation, RequestError, UnknownName
 from splitbrain.history.history import History
 from splitbrain.history.independent import may_be_tuples
 from splitbrain.history.op import NEMESIS
-from splitbrain.nemesis.rotation import RotationOptions
 from splitbrain.results.bands import left_out_counts
 from splitbrain.results.runs import StoredRun
 from splitbrain.runner.catalog import Catalog, Parts, parts_of
-from splitbrain.runner.faults import faults_of
+
+if TYPE_CHECKING:
+    from splitbrain.checkers.earned import Expectation
 
 EXIT_CODES: dict[Verdict, int] = {"valid": 0, "invalid": 1, "unknown": 3}
 _WORST_FIRST = (1, 4, 2, 3, 0)
@@ -64,6 +65,10 @@ def worst_exit(codes: list[int]) -> int:
 
 def expectation(parts: Parts) -> Expectation:
     """What a run must show for a verdict of valid."""
+    from splitbrain.checkers.earned import Expectation
+    from splitbrain.nemesis.rotation import RotationOptions
+    from splitbrain.runner.faults import faults_of
+
     spec, workload, system = parts.spec, parts.workload, parts.system
     faults = faults_of(spec, system, parts.catalog.families)
     packages = {
@@ -113,7 +118,9 @@ def judge_run(
 
     ``checker_options`` are for all checkers, such as ``witness``.
     """
-    from splitbrain.checkers.availability import AvailabilityChecker  # loads numpy
+    from splitbrain.checkers.availability import AvailabilityChecker
+    from splitbrain.checkers.durability import DURABILITY
+    from splitbrain.checkers.earned import Earned
 
     checkers: dict[str, Any] = {
         **parts.workload.checkers,
@@ -168,6 +175,8 @@ def _with_findings(result: Result, history: History, *, external: bool) -> Resul
 
     ``external``: the servers ran before the test, so their faults are caused by the user.
     """
+    from splitbrain.checkers.durability import DURABILITY
+
     earned = result.checkers["earned"]
     others = (
         part for name, part in result.checkers.items() if name not in ("earned", DURABILITY)
