@@ -45,22 +45,12 @@ NODE = (
     "__init__.py",
     "_compat/__init__.py",
     "_compat/*.txt",
-    "cluster/*.py",
-    *(
-        f"cluster/{package}/*.py"
-        for package in (
-            "bugs",
-            "client",
-            "messages",
-            "mvcc",
-            "pd",
-            "raft",
-            "rpc",
-            "storage",
-            "store",
-        )
-    ),
+    "cluster/**/*.py",
+    "!cluster/edge/*.py",
+    "!cluster/frontends/**/*.py",
     "env/**/*.py",
+    "!env/http_server.py",
+    "!env/signals.py",
     "errors.py",
     "substrates/__init__.py",
     *AGENT,
@@ -81,11 +71,14 @@ OPERATOR = (
 
 
 def package_files(patterns: tuple[str, ...]) -> dict[str, bytes]:
-    """The files that match, by their paths below ``site-packages``."""
+    """The files that match, by their paths below ``site-packages``.  ``!PATTERN`` excludes files."""
+    paths: set[Path] = set()
+    for pattern in patterns:
+        matches = set(_PACKAGE.glob(pattern.removeprefix("!")))
+        paths = paths - matches if pattern.startswith("!") else paths | matches
     return {
         path.relative_to(_PACKAGE.parent).as_posix(): path.read_bytes()
-        for pattern in patterns
-        for path in sorted(_PACKAGE.glob(pattern))
+        for path in sorted(paths)
     }
 
 
