@@ -36,11 +36,7 @@ from splitbrain.contracts.fault import Fault, Injection, Proof
 from splitbrain.contracts.test import World
 from splitbrain.errors import HarnessError, whose
 from splitbrain.harness.validate import is_permanent, short_repr
-from splitbrain.nemesis.base import (
-    FaultContext,
-    FaultInjector,
-    gather_in_order,
-)
+from splitbrain.nemesis.base import FaultContext, FaultInjector, gather_in_order
 
 Action = Callable[[World, str], Awaitable[Any]]
 Observe = Callable[[World, str], Awaitable[bool]]
@@ -60,7 +56,7 @@ def fault(name: str, hurt: Action, mend: Action, seen: Observe) -> type[FaultInj
             before and is True after.
 
     Raises:
-        ValueError: the name is malformed, or a bundled fault has it.
+        ValueError: the name is malformed, or checkers recognize it as that of a bundled fault.
         TypeError: a function cannot be called with (world, node).
     """
     if not isinstance(name, str) or not _NAME.fullmatch(name):
@@ -99,6 +95,8 @@ class FunctionFault(FaultInjector):
     hurt: Action
     mend: Action
     seen: Observe
+    inner: Action
+    """The function whose file and line identify the fault in error messages."""
 
     def __init__(self, context: FaultContext) -> None:
         super().__init__(context)
