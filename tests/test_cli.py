@@ -377,21 +377,28 @@ def test_a_live_line_that_nobody_reads_does_not_end_the_test() -> None:
     live.clear()
 
 
-def test_help_imports_none_of_the_layers_that_do_the_work() -> None:
+def imported_modules(*arguments: str) -> set[str]:
+    """The modules that a successful command imports, with splitbrain's named relative to it."""
     result = subprocess.run(
-        [sys.executable, "-v", "-m", "splitbrain", "--help"],
+        [sys.executable, "-v", "-m", "splitbrain", *arguments],
         capture_output=True, text=True, check=True,
     )  # fmt: skip
-    imported = set(re.findall(r"^import '([\w.]+)'", result.stderr, flags=re.MULTILINE))
-    assert "splitbrain.commands.hunt" in imported
-    layers = (
-        "campaigns",
-        "cluster",
-        "harness",
-        "nemesis",
-        "runner.catalog",
-        "systems",
-        "_compat",
-    )
-    libraries = ("asyncio", "grpc", "jinja2", "numpy", "rich")
-    assert not imported & {*libraries, *(f"splitbrain.{layer}" for layer in layers)}
+    return set(re.findall(r"^import '(?:splitbrain\.)?([\w.]+)'", result.stderr, re.MULTILINE))
+
+
+SLOW_IMPORTS = {"asyncio", "grpc", "jinja2", "numpy", "rich", "campaigns", "cluster", "harness"}
+
+
+def test_help_imports_none_of_the_layers_that_do_the_work() -> None:
+    imported = imported_modules("--help")
+    assert "commands.hunt" in imported
+    assert not imported & {*SLOW_IMPORTS, "nemesis", "runner.catalog", "systems", "_compat"}
+
+
+def test_checking_a_file_imports_nothing_that_only_runs_need(tmp_path: Path) -> None:
+    path = tmp_path / "history.jsonl"
+    events = [{"process": 0, "type": type_, "f": "read"} for type_ in ("invoke", "ok")]
+    path.write_text(json.dumps(events))
+    imported = imported_modules("check", str(path), "--model", "register")
+    assert "checkers.linearizable" in imported
+    assert not imported & {*SLOW_IMPORTS, "commands.hunt", "nemesis.base"}
