@@ -11,11 +11,8 @@ import click
 
 from splitbrain.commands.flags import JSON, LOAD
 from splitbrain.contracts.settings import SETTINGS
-from splitbrain.contracts.system import Bug, System
-from splitbrain.env.places import Place
 from splitbrain.errors import RequestError, UnknownName
 from splitbrain.results.text import plural
-from splitbrain.runner.catalog import Catalog
 
 if TYPE_CHECKING:
     from splitbrain.contracts.system import Bug, System

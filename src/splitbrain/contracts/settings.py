@@ -130,7 +130,7 @@ _ROWS = (
     Setting(
         "endpoints",
         NonEmptyStr,
-        "Test a system that runs already: HOST:PORT of TiKV's PD, postgresql://USER@HOST/DB.",
+        "Test a system that runs already: HOST:PORT for TiKV, postgresql://USER@HOST/DB.",
         metavar="ADDRESS,...",
         scope="python",
     ),

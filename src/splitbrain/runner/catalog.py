@@ -72,7 +72,7 @@ _CHECKERS = (
 COMMON_CHECKERS = frozenset(
     {"undecodable", "node-crash", "earned", "availability", "unhandled", "stats"}
 )
-"""Checkers that judge every run, in addition to those of its workload."""
+"""Checkers that check every run, in addition to those of its workload."""
 
 
 class Catalog(msgspec.Struct, frozen=True, kw_only=True):
@@ -82,9 +82,9 @@ class Catalog(msgspec.Struct, frozen=True, kw_only=True):
         models: factories of the checkers of history files.
         nemeses: for each nemesis its kinds of faults, at least one of which must be possible; empty
             if it needs nothing of the substrate.
-        families: the nemeses of plug-ins.
+        families: the nemeses of plugins.
         overridden_options: options of plugins that built-in objects must not see.
-        loaded: the plug-in files.
+        loaded: the plugin files.
     """
 
     workloads: Mapping[str, Factory]
@@ -99,7 +99,7 @@ class Catalog(msgspec.Struct, frozen=True, kw_only=True):
     loaded: tuple[str, ...] = ()
 
     def spec_for_builtins(self, spec: TestSpec) -> TestSpec:
-        """The spec for built-in objects: without the options that plug-ins have replaced."""
+        """The spec for built-in objects: without the options that plugins have replaced."""
         return without_options(spec, self.overridden_options)
 
 
@@ -228,7 +228,7 @@ def _hide_overridden(
 
 
 def for_dry_run(catalog: Catalog) -> Catalog:
-    """The catalogue for a test that will not be run: its substrates do not query the user's hosts."""
+    """The catalog for a test that will not be run: its substrates do not query the user's hosts."""
 
     def make_unasked(make: Factory) -> Substrate:
         substrate: Substrate = make()
@@ -241,7 +241,7 @@ def for_dry_run(catalog: Catalog) -> Catalog:
 
 
 class Parts(msgspec.Struct, frozen=True, kw_only=True):
-    """The objects that judge and describe a run, also one that was stored long ago."""
+    """The objects that check and describe a run, also one that was stored long ago."""
 
     spec: TestSpec
     workload: Workload
@@ -253,7 +253,7 @@ def parts_of(spec: TestSpec, catalog: Catalog) -> Parts:
     """The parts of a stored run, even if it could not be run on this machine.
 
     Raises:
-        RequestError: the run needs a plug-in that is not loaded.
+        RequestError: the run needs a plugin that is not loaded.
     """
     for name, table in ((spec.workload, catalog.workloads), (spec.system, catalog.systems)):
         if spec.load and name not in table:
@@ -301,7 +301,7 @@ def make_substrate(spec: TestSpec, catalog: Catalog) -> Substrate:
 def _make(
     kind: str, name: str, table: Mapping[str, Factory], load: Sequence[str], *arguments: Any
 ) -> Any:
-    """Call the factory of that name; an error in a plug-in is reported with file and line."""
+    """Call the factory of that name; an error in a plugin is reported with file and line."""
     if name not in table:
         raise UnknownName(kind, name, table, loaded=load)
     try:

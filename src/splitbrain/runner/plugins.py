@@ -26,7 +26,7 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import PluginError, SplitbrainError
 
 NAME = re.compile(r"(?!latest$)[A-Za-z0-9][A-Za-z0-9._-]*")
-"""Valid names of plug-ins: they become directories of the store, next to its link ``latest``."""
+"""Valid names of plugins: they become directories of the store, next to its link ``latest``."""
 
 Factory = Callable[..., Any]
 

@@ -249,7 +249,7 @@ def abilities(
     Every refusal of a fault uses these reasons, and so does ``doctor``.
 
     Args:
-        catalog: the catalogue; a kind that none of its nemeses has is never possible.
+        catalog: the catalog; a kind that none of its nemeses has is never possible.
         substrate: the substrate.
         excluded: kinds that the test itself excludes, see ``excluded_faults``, with the reasons.
         model: the system's fault model.  Kinds in it that damage data need partitions, as the damaged
@@ -300,7 +300,7 @@ def inside_model(
 
     Args:
         spec: the test.
-        catalog: the catalogue.
+        catalog: the catalog.
         packages: packages and their kinds of faults; those of ``all`` if it is None.
         system: the spec's system, if it exists already.
     """
