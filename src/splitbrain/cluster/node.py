@@ -51,7 +51,7 @@ from splitbrain.cluster.rpc.protobuf_fields import Names
 from splitbrain.cluster.rpc.server import Server
 from splitbrain.cluster.rpc.tikv_methods import METHODS
 from splitbrain.cluster.rpc.transport import PeerTransport
-from splitbrain.cluster.storage.logfile import CorruptLog
+from splitbrain.cluster.storage.records import CorruptLog
 from splitbrain.env import Shell
 from splitbrain.env.control import ControlServer, Verbs
 from splitbrain.env.nesting import decode_record

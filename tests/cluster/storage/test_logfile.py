@@ -8,7 +8,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from splitbrain.cluster.raft.types import Entry, EntryKind, HardState, Snapshot, SnapshotMeta
-from splitbrain.cluster.storage.logfile import LOG_FILE, CorruptLog, LogFile, Stored, pack, scan
+from splitbrain.cluster.storage.logfile import LOG_FILE, LogFile, Stored
+from splitbrain.cluster.storage.records import CorruptLog, pack, scan
 from splitbrain.errors import NewerStore
 
 GROUPS = (1, 2)
