@@ -45,7 +45,7 @@ class Judgement(msgspec.Struct, frozen=True):
 
 
 class _Judge(msgspec.Struct, frozen=True):
-    """Judges histories by a model, with the options ``given``."""
+    """Checks histories by a model, with the options ``given``."""
 
     model: str
     given: Mapping[str, Any]
@@ -71,7 +71,7 @@ def make_judge(
     catalog: Catalog,
     budget: Budget,
 ) -> _Judge:
-    """A judge for a model; ``recorded`` are the options that follow from the file's format."""
+    """The check by a model; ``recorded`` are the options that follow from the file format."""
     if options.level is not None and not applicable_options(catalog, model, {"level": None}):
         raise RequestError(
             f"--level is for transactions, and --model {model} has none; use --txn list-append or "
