@@ -6,6 +6,7 @@ splitbrain run queue --load examples/my_queue/my_queue.py --system my-queue --no
 import json
 
 import redis
+
 import splitbrain as sb
 
 

@@ -5,11 +5,11 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from splitbrain.contracts.topology import OPTIONS, SITE_DELAY_MS, replicas_of
 
 import splitbrain
 from splitbrain.contracts.option import FIRST, Option, values_of
 from splitbrain.contracts.testbed import RunInfo, Site
+from splitbrain.contracts.topology import OPTIONS, SITE_DELAY_MS, replicas_of
 from splitbrain.errors import RequestError
 
 OLD_PLUGIN = """

@@ -10,12 +10,6 @@ from typing import Any
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from splitbrain.nemesis.clock import ClockFamily
-from splitbrain.nemesis.own import OwnFault
-from splitbrain.nemesis.process import ProcessFamily
-from splitbrain.nemesis.sound import Sound as CheckedFamily
-from splitbrain.nemesis.sound import draft_problems, outcome_problems
-from splitbrain.nemesis.sound import sound as check_family
 
 from splitbrain import catalog
 from splitbrain.checkers.bands import fault_bands
@@ -25,8 +19,14 @@ from splitbrain.env.random import Random
 from splitbrain.errors import HarnessError
 from splitbrain.nemesis import described, schedulable
 from splitbrain.nemesis.base import Act
+from splitbrain.nemesis.clock import ClockFamily
+from splitbrain.nemesis.own import OwnFault
 from splitbrain.nemesis.packages import make_packages
+from splitbrain.nemesis.process import ProcessFamily
 from splitbrain.nemesis.rotation import rotation
+from splitbrain.nemesis.sound import Sound as CheckedFamily
+from splitbrain.nemesis.sound import draft_problems, outcome_problems
+from splitbrain.nemesis.sound import sound as check_family
 from splitbrain.runner.plugins import load_module
 from splitbrain.substrates.sim import SimSubstrate
 from tests.nemesis.conftest import NODES, Stand, effects, on_stand, operations

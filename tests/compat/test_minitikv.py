@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
+from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.topology import replicas_of
 from splitbrain.data_access.documents import aggregated, changed
-from splitbrain.systems.minitikv.places import PLACE_OPTIONS
-
-from splitbrain.contracts.spec import TestSpec
 from splitbrain.systems.minitikv import OPTIONS, SYSTEMS, Minitikv
+from splitbrain.systems.minitikv.places import PLACE_OPTIONS
 
 
 def test_tables_of_the_system() -> None:

@@ -5,26 +5,26 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from splitbrain.checkers.linearizable.antichain import Antichains, Counts
-from splitbrain.checkers.set_elements import look_up
-from splitbrain.history.edn_reader import Reader
-from splitbrain.history.porcupine import history_of_lines, read_etcd_log, read_kv_text
 
 from splitbrain.checkers.budget import Budget
+from splitbrain.checkers.linearizable.antichain import Antichains, Counts
 from splitbrain.checkers.linearizable.jit import check_jit
 from splitbrain.checkers.linearizable.model import make_model
 from splitbrain.checkers.linearizable.possible_states import possible_states
 from splitbrain.checkers.linearizable.prepare import calls_of, is_linearization
 from splitbrain.checkers.linearizable.reference import real_time_order
+from splitbrain.checkers.set_elements import look_up
 from splitbrain.checkers.staleness import stale_reads
 from splitbrain.checkers.transactions import records, times
 from splitbrain.checkers.transactions.evidence import Dump, Part, WriteRecord
 from splitbrain.checkers.transactions.transactions import gather
 from splitbrain.errors import MalformedFile
 from splitbrain.history.edn_ops import op_of_value
+from splitbrain.history.edn_reader import Reader
 from splitbrain.history.history import History
 from splitbrain.history.jsonl import decode_history, encode_op
 from splitbrain.history.op import Op
+from splitbrain.history.porcupine import history_of_lines, read_etcd_log, read_kv_text
 
 
 def operation(process: int, f: str, value: object, result: object = None) -> list[Op]:

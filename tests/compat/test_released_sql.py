@@ -8,6 +8,8 @@ from typing import Any
 import pytest
 import sqlglot
 from pymysql.constants import FIELD_TYPE
+from sqlglot import exp
+
 from splitbrain.data_access import packets
 from splitbrain.data_access.columns import columns_of, stored
 from splitbrain.data_access.conditions import Reads, reads_of
@@ -24,8 +26,6 @@ from splitbrain.data_access.statements import (
 )
 from splitbrain.data_access.tables import Column, Span, Table, Tables
 from splitbrain.data_access.variables import LEVELS, VERSION, Variables
-from sqlglot import exp
-
 from tests.cluster.frontends.conftest import MemoryClient
 
 CREATE = "CREATE TABLE t (id INT PRIMARY KEY, v VARCHAR(5) DEFAULT 'x')"

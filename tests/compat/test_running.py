@@ -1,9 +1,8 @@
 """The released functions and classes for running a test."""
 
 from splitbrain.catalog import builtin, resolve
-from splitbrain.commands.trial import TrialResult, run_trial
-
 from splitbrain.commands.run import Finished, run_spec
+from splitbrain.commands.trial import TrialResult, run_trial
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.harness.driver import MemoryRecorder, RunOutcome, run_test
 from tests.runs import run_info

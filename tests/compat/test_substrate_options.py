@@ -1,13 +1,13 @@
 """The released option classes of the substrates keep their attributes and their checks."""
 
 import pytest
-from splitbrain.substrates.ssh.options import Options as SshOptions
 
 from splitbrain.contracts.spec import TestSpec as Spec
 from splitbrain.errors import RequestError
 from splitbrain.substrates.docker.options import Options as DockerOptions
 from splitbrain.substrates.local.testbed import Options as LocalOptions
 from splitbrain.substrates.real.testbed import flag
+from splitbrain.substrates.ssh.options import Options as SshOptions
 
 
 def spec(options: dict) -> Spec:
