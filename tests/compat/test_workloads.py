@@ -1,7 +1,11 @@
-"""Released helpers of workloads still accept options as dictionaries."""
+"""Released helpers of workloads accept options as dictionaries, and old clients keep working."""
+
+import asyncio
+from types import SimpleNamespace
 
 import pytest
 
+from splitbrain import KvClient
 from splitbrain.errors import RequestError
 from splitbrain.history.op import Op
 from splitbrain.workloads.keys import sliding
@@ -27,3 +31,26 @@ def test_the_level_in_a_dictionary_decides_about_lost_updates():
     promised("bank", {"level": "serializable"})
     with pytest.raises(RequestError, match="bank: read-committed allows lost updates"):
         promised("bank", {"level": "read-committed"})
+
+
+class Reopening(KvClient):
+    async def open(self, node):
+        return Reopening(self._open_kv, await self._open_kv(node))
+
+
+class WithOwnInit(KvClient):
+    def __init__(self, open_kv):
+        self._open_kv = open_kv
+        self._session = None
+
+
+@pytest.mark.parametrize("client_type", [Reopening, WithOwnInit])
+def test_subclasses_of_kv_client_may_use_its_opener(client_type):
+    async def open_kv(node):
+        return SimpleNamespace(get=lambda key: asyncio.sleep(0, f"{key} on {node}"))
+
+    async def read():
+        client = await client_type(open_kv=open_kv).open("n2")
+        return await client.invoke(Op(process=0, type="invoke", f="read", key="x"))
+
+    assert asyncio.run(read()).value == "x on n2"

@@ -59,6 +59,15 @@ class KvClient(SessionClient):
     def __init__(self, open_kv: OpenKv, session: Kv | None = None) -> None:
         super().__init__(open_kv, session)
 
+    @property
+    def _open_kv(self) -> OpenKv:
+        """The opener, under the name that subclasses in plugins read and assign."""
+        return self._opener
+
+    @_open_kv.setter
+    def _open_kv(self, open_kv: OpenKv) -> None:
+        self._opener = open_kv
+
     async def _do(self, session: Kv, op: Op) -> Any:
         key = str(op.key)
         if op.f == "read":
