@@ -11,6 +11,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+import splitbrain
 from splitbrain import catalog
 from splitbrain.checkers.bands import fault_bands
 from splitbrain.contracts.fault import Proof
@@ -20,7 +21,8 @@ from splitbrain.errors import HarnessError
 from splitbrain.nemesis import described, schedulable
 from splitbrain.nemesis.base import Act
 from splitbrain.nemesis.clock import ClockFamily
-from splitbrain.nemesis.own import OwnFault
+from splitbrain.nemesis.ledger import Ledger
+from splitbrain.nemesis.own import OwnFamily, OwnFault
 from splitbrain.nemesis.packages import make_packages
 from splitbrain.nemesis.process import ProcessFamily
 from splitbrain.nemesis.rotation import rotation
@@ -255,7 +257,44 @@ def test_the_built_in_families() -> None:
     on_stand(SimSubstrate(), body)
 
 
-def test_a_fault_of_three_functions_as_a_family() -> None:
+WRAPPED = """
+import splitbrain
+
+marked = set()
+
+async def hurt(world, node):
+    marked.add(node)
+
+async def mend(world, node):
+    marked.discard(node)
+
+async def seen(world, node):
+    return node in marked
+
+marks = splitbrain.fault("marks", hurt, mend, seen)
+
+def wrapped(world):
+    return marks(world)
+
+wrapped.faults = marks.faults
+NEMESES = {"marks": wrapped}
+"""
+
+
+def test_a_plugin_may_wrap_the_result_of_fault(tmp_path: Path) -> None:
+    path = tmp_path / "wrapped.py"
+    path.write_text(WRAPPED)
+    spec = TestSpec(
+        workload="register", substrate="sim", nemesis=("marks",), time_limit_s=15, rate_hz=5
+    )
+    test = catalog.resolve(spec, catalog.load([str(path)], catalog.builtin()))
+    bands = fault_bands(record_run(test, None).history())
+    assert {(band.fault, True in effects(band.value)) for band in bands} == {("marks", True)}
+    assert not sys.modules.pop("splitbrain_plugin_wrapped").marked
+
+
+@pytest.mark.parametrize("define", [OwnFault, splitbrain.fault])
+def test_a_fault_of_three_functions_as_a_family(define: Any) -> None:
     marked: set[str] = set()
 
     async def hurt(world: Any, node: str) -> None:
@@ -268,11 +307,22 @@ def test_a_fault_of_three_functions_as_a_family() -> None:
         return node in marked
 
     async def body(stand: Stand) -> None:
-        family = OwnFault("marks", hurt, mend, seen)(stand.world)
+        made = define("marks", hurt, mend, seen)
+        assert isinstance(made, OwnFault)
+        assert not isinstance(ProcessFamily, OwnFault)
+        assert (made.name, made.faults) == ("marks", {"marks"})
+        assert (made.hurt, made.mend, made.seen) == (hurt, mend, seen)
+        assert isinstance(made(world=stand.world, ledger=None), OwnFamily)
+
+        ledger = Ledger()
+        family = made(stand.world, ledger)
+        assert family.definition is made
+        assert (family.kinds("marks"), family.draft("marks", STREAM).fault) == (set(), "marks")
         await family.start(
             Act(id="m", fault="marks", start=True, targets=("n2",), parameters={})
         )
         assert marked == {"n2"}
+        assert [entry.id for entry in ledger.active_entries()] == ["m"]
         await family.heal()
         assert not marked
 

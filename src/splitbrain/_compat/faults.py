@@ -7,6 +7,7 @@ reverse, for programs that use the released classes of the built-in faults.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
 from types import MappingProxyType, SimpleNamespace
 from typing import Any, ClassVar, Protocol
 
@@ -25,7 +26,7 @@ from splitbrain.nemesis import rotation as schedules
 from splitbrain.nemesis import targets as roles
 from splitbrain.nemesis.base import FaultContext, FaultInjector, FaultSet, down
 from splitbrain.nemesis.checked import proofs_problems, value_problems
-from splitbrain.nemesis.custom import Action, Observe, fault
+from splitbrain.nemesis.custom import Action, FunctionFault, Observe, fault
 from splitbrain.nemesis.faults import ALL, partition
 from splitbrain.nemesis.ledger import Harm, Ledger
 from splitbrain.nemesis.packages import completion_of, fault_packages, injection_of
@@ -420,7 +421,15 @@ class RestartFamily(_BuiltinFamily):
     _names = "restart"
 
 
-class OwnFault(msgspec.Struct, frozen=True):
+class _OwnFaultType(type):
+    def __instancecheck__(cls, value: Any) -> bool:
+        """The classes that ``fault`` returns have the same interface, and count as instances."""
+        is_result = cls is OwnFault and FunctionFault in getattr(value, "__mro__", ())
+        return is_result or super().__instancecheck__(value)
+
+
+@dataclass(frozen=True, slots=True)
+class OwnFault(metaclass=_OwnFaultType):
     """A fault of three functions; call it with a ``World`` to make its family."""
 
     name: str

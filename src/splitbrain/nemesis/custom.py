@@ -29,6 +29,7 @@ import re
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
+from importlib import import_module
 from typing import Any
 
 from splitbrain.checkers.bands import ONE_SHOT
@@ -97,6 +98,13 @@ class FunctionFault(FaultInjector):
     seen: Observe
     inner: Action
     """The function whose file and line identify the fault in error messages."""
+
+    def __new__(cls, context: Any = None, *arguments: Any, **keywords: Any) -> Any:
+        """Old programs call the class with a ``World``; ``_compat`` then makes a family of it."""
+        if isinstance(context, FaultContext):
+            return super().__new__(cls)
+        family_type = import_module("splitbrain._compat.faults").OwnFamily
+        return family_type(keywords.pop("world", context), cls, *arguments, **keywords)
 
     def __init__(self, context: FaultContext) -> None:
         super().__init__(context)
