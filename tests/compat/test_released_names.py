@@ -101,7 +101,7 @@ for name in {names}:
         command = main.get_command(main.make_context("splitbrain", [name]), name)
         assert command is not None, name
         known_flags = {flag for parameter in command.params for flag in parameter.opts}
-        assert set(re.findall(r"--[a-z-]+", flags)) <= known_flags
+        assert set(re.findall(r"--[a-z-]+", flags)) <= {*known_flags, "--help"}
 
 
 def test_star_imports_give_the_old_names() -> None:
