@@ -4,7 +4,8 @@ from splitbrain.catalog import builtin, resolve
 from splitbrain.commands.run import Finished, run_spec
 from splitbrain.commands.trial import TrialResult, run_trial
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.harness.driver import MemoryRecorder, RunOutcome, run_test
+from splitbrain.harness.driver import RunOutcome, run_test
+from splitbrain.harness.record import MemoryRecorder
 from tests.runs import run_info
 
 SPEC = TestSpec(workload="register", substrate="sim", time_limit_s=2, seed=1)
@@ -42,3 +43,10 @@ def test_run_test_returns_a_run_outcome():
     outcome = test.substrate.run(lambda: run_test(test, run_info(test.spec), MemoryRecorder()))
     assert isinstance(outcome, RunOutcome)
     assert (outcome.status, outcome.seconds > 2, outcome.ops > 0) == ("finished", True, True)
+
+
+def test_a_memory_recorder_keeps_operations_as_objects():
+    test, recorder = resolve(SPEC, builtin()), MemoryRecorder()
+    outcome = test.substrate.run(lambda: run_test(test, run_info(test.spec), recorder))
+    assert [op.index for op in recorder.ops] == list(range(len(recorder.ops)))
+    assert recorder.flushed == len(recorder.ops) >= outcome.ops > 0

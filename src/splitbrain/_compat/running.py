@@ -10,11 +10,12 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.contracts.spec import TestSpec
+from splitbrain.contracts.spec import ScheduledFault, TestSpec
 from splitbrain.contracts.test import Recorder, Test
 from splitbrain.contracts.testbed import RunInfo
 from splitbrain.env.signals import Signals
 from splitbrain.harness.driver import Progress, drive
+from splitbrain.history.op import Op
 from splitbrain.runner import run as runs
 from splitbrain.runner.catalog import Catalog
 from splitbrain.runner.result import RunResult, WatchedResult
@@ -64,6 +65,28 @@ _FORWARDED = """
 for _name in _FORWARDED.split():
     setattr(TrialResult, _name, _forwarded(_name))
 TrialResult.register(WatchedResult)
+
+
+class MemoryRecorder:
+    """Keeps operations as objects; ``flushed`` is the number of them that would be on disk."""
+
+    def __init__(self) -> None:
+        self.ops: list[Op] = []
+        self.faults: list[ScheduledFault] = []
+        self.events: list[Mapping[str, Any]] = []
+        self.flushed = 0
+
+    def op(self, op: Op) -> None:
+        self.ops.append(op)
+
+    def fault(self, fault: ScheduledFault) -> None:
+        self.faults.append(fault)
+
+    def event(self, event: Mapping[str, Any]) -> None:
+        self.events.append(event)
+
+    def flush(self) -> None:
+        self.flushed = len(self.ops)
 
 
 class RunOutcome(msgspec.Struct, frozen=True, kw_only=True):
