@@ -11,7 +11,7 @@ from click.testing import CliRunner
 from jsonschema import Draft202012Validator
 
 from splitbrain.campaigns.drill.matrix import Catalogs, shipped
-from splitbrain.campaigns.experiment.form import plan_of, read_experiment
+from splitbrain.campaigns.experiment import plan_of, read_experiment
 from splitbrain.cli import main
 from splitbrain.results.drill.record import RunRecord
 from splitbrain.results.experiment.claims import write_claims

@@ -18,7 +18,7 @@ from splitbrain.errors import RequestError
 
 if TYPE_CHECKING:
     from splitbrain.campaigns.drill.plan import Plan
-    from splitbrain.campaigns.experiment.form import Experiment
+    from splitbrain.campaigns.experiment import Experiment
     from splitbrain.results.experiment.record import ExperimentRecord
 
 
@@ -52,7 +52,7 @@ def command(
     """
     from splitbrain.campaigns.drill.form import MalformedDrill
     from splitbrain.campaigns.drill.matrix import Catalogs, name_of, shipped
-    from splitbrain.campaigns.experiment.form import perform, plan_of, read_experiment
+    from splitbrain.campaigns.experiment import perform, plan_of, read_experiment
     from splitbrain.results.experiment.claims import read_claims, write_claims
     from splitbrain.results.experiment.record import EXPERIMENTS
     from splitbrain.runner.judge import worst_exit
@@ -101,7 +101,7 @@ def _print_json(rows: list[dict[str, Any]]) -> None:
 
 def plan_row(experiment: Experiment, jobs: int = 1) -> dict[str, Any]:
     """The plan of an experiment as a JSON object."""
-    from splitbrain.campaigns.experiment.form import plan_of
+    from splitbrain.campaigns.experiment import plan_of
 
     arms = zip(experiment.drill.scenarios, experiment.differs, strict=True)
     return {
@@ -113,7 +113,7 @@ def plan_row(experiment: Experiment, jobs: int = 1) -> dict[str, Any]:
 
 
 def print_plan(experiment: Experiment, jobs: int = 1) -> None:
-    from splitbrain.campaigns.experiment.form import plan_of, setting_words
+    from splitbrain.campaigns.experiment import plan_of, setting_words
 
     click.echo(experiment_text(plan_of(experiment), jobs))
     click.echo(
