@@ -305,6 +305,8 @@ def test_a_malformed_line_is_told_by_file_and_line(
         ("--model register --budget-seconds 0", "--budget-seconds"),
         ("--model register --budget-seconds -1", "--budget-seconds"),
         ("--model register --budget-mb 0", "--budget-mb"),
+        ("--model register --budget-mb inf", "--budget-mb inf is too large"),
+        ("--model register --budget-mb 1e308", "--budget-mb 1e+308 is too large"),
         ("--model register --nil-reads maybe", "--nil-reads"),
         ("--model register --format edn", "h.jsonl"),
         ("--model register --format etcd-log", "h.jsonl"),

@@ -6,6 +6,7 @@ The command's flags import this module, so it must stay cheap to import.
 from __future__ import annotations
 
 import json
+import math
 import os
 from collections.abc import Mapping
 from pathlib import Path
@@ -91,6 +92,10 @@ def parse_arguments(arguments: Mapping[str, Any], *, own_process: bool) -> Check
             raise UnknownName("argument", name, [*types, "load"])
         if value is not None:
             values[name] = _parse_value(name, value, types[name])
+    if math.isinf(values.get("budget_mb", 0) * (1 << 20)):
+        raise RequestError(
+            f"--budget-mb {values['budget_mb']:g} is too large; give a limit such as 2048"
+        )
     if "txn" in values:
         if "model" in values:
             raise RequestError(
