@@ -10,7 +10,7 @@ import asyncio
 import os
 import re
 from collections import ChainMap
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
 from typing import Any, Final
 
@@ -72,6 +72,8 @@ def run(
         CannotError: the test cannot run on this machine.
         HarnessError: the harness or a plugin failed, or a second signal ended the run.
     """
+    if not isinstance(store, str | os.PathLike | None):
+        raise RequestError(f"store={store!r}: expected the path of a directory, or None")
     request = Request.from_python({**settings, "workload": workload}, DEFAULTS)
     directory = None if store is None else Path(store)
     return request.run(request.test(request.spec.seed), store=directory, progress=progress)
@@ -138,6 +140,10 @@ class Request:
         for name in ("faults", "operations"):
             if isinstance(settings[name], str | Path):
                 settings[name] = _resolve_path(settings[name], beside)
+            elif not isinstance(settings[name], Iterable | None):
+                raise RequestError(
+                    f"{name}={settings[name]!r}: expected a file or a list of rows"
+                )
         catalog = catalogs.load(settings["load"], catalogs.builtin())
         catalog, has_objects = _with_objects(settings, catalog)
         request = cls(settings, catalog=catalog)
