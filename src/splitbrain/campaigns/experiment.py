@@ -53,6 +53,7 @@ from splitbrain.campaigns.drill.runner import DrillSettings
 from splitbrain.campaigns.drill.verdicts import exit_code
 from splitbrain.contracts.documents import TomlPath, line_of
 from splitbrain.contracts.settings import convert
+from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import UnknownName
 from splitbrain.results.drill.outputs import record_json
@@ -451,11 +452,8 @@ def setting_words(experiment: Experiment) -> str:
     descriptions = [
         descriptions for name, descriptions in shared.items() if name not in differs
     ]
-    options = [
-        f"{name}={value}"
-        for name, value in spec.options.items()
-        if name not in differs and name != "check"  # set by default
-    ]
+    omitted = {*differs, *RunOptions.named(check=None)}  # the checks are set by default
+    options = [f"{name}={value}" for name, value in spec.options.items() if name not in omitted]
     faults = ", ".join(arm.faults) or "no faults"
     simulated = spec.substrate == "sim"
     substrate = "in simulation" if simulated else f"on {spec.substrate}, {os.cpu_count()} cores"

@@ -389,7 +389,8 @@ def _with_caused_moments(
         name for fault in faults for name in fault.caused_moments if name in existing_moments
     ]
     if not caused_moments:
-        return {name: value for name, value in options.items() if name != "at"}
+        dropped = TriggerOptions.named(at=None)
+        return {name: value for name, value in options.items() if name not in dropped}
     chosen_moments = choices.sample(
         "brought", tuple(dict.fromkeys(caused_moments)), 1, max(_HALFWAY_COUNTS)
     )

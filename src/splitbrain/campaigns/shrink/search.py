@@ -60,8 +60,8 @@ _FEW_NODES = (1, 3)
 _BRIEF_SHARE = 0.15
 """The share of the time limit that a brief step may take."""
 _DEFAULT = TestSpec(workload="")
-_CHECK = "check"
-"""The option that names checkers; without it the anomaly may not be found."""
+_KEPT_OPTIONS = tuple(RunOptions.named(check=None))
+"""Without the option that names checkers, the anomaly may not be found."""
 _RETRY_S = 3.0
 """How long other seeds are tried after a change that affects every message."""
 _SEEDS_MAX = 60
@@ -387,8 +387,10 @@ class Search:
 
     def drop_options(self) -> None:
         """Leave out options, which then have their defaults."""
-        names = _droppable_options(self.spec)
-        minimize(names, lambda kept: self.try_spec(with_options(self.spec, (_CHECK, *kept))))
+        minimize(
+            _droppable_options(self.spec),
+            lambda kept: self.try_spec(with_options(self.spec, _KEPT_OPTIONS + kept)),
+        )
 
     def simplify(self) -> None:
         """Make the small test easier to read."""
@@ -413,7 +415,7 @@ class Search:
 
 def _droppable_options(spec: TestSpec) -> Sequence[str]:
     """The options that can have their defaults."""
-    return [name for name in spec.options if name != _CHECK]
+    return [name for name in spec.options if name not in _KEPT_OPTIONS]
 
 
 # --- on real nodes ------------------------------------------------------------------------------
