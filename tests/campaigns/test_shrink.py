@@ -70,7 +70,7 @@ def test_a_lost_write_becomes_a_few_lines_of_pytest(tmp_path):
     )
     run = next(run for run in (run_in_memory(spec, catalog) for spec in specs) if run.kinds)
     kind = run.kinds_in_order[0]
-    shrunk = shrink_spec(run.spec, run.kinds_in_order, catalog, seconds=60)
+    shrunk = shrink_spec(run.spec, kind, catalog, seconds=60)
     assert shrunk.faults <= 2
     assert shrunk.nodes <= 3
     assert shrunk.operations <= 20

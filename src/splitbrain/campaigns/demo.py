@@ -90,14 +90,10 @@ def run_demo(
         0 when each gave the verdict expected of it; 1 when one expected valid is invalid, or one
         expected invalid is valid; 3 when one was left unknown, or a signal ended it.
     """
-    codes = []
+    codes, signals = [], Signals(own_process=own_process)
     for part in parts:
         finished = run(
-            part.spec,
-            catalog,
-            store=store,
-            progress=on_start(part),
-            signals=Signals(own_process=own_process),
+            part.spec, catalog, store=store, progress=on_start(part), signals=signals
         )
         on_end(part, finished)
         if finished.verdict == part.expect:

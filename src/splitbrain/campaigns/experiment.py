@@ -1,4 +1,6 @@
-"""An experiment's file: a question, what all arms share, and the arms.
+"""``splitbrain experiment FILE.toml``: compares arms that differ in one setting.
+
+The file has a question, what all arms share, and the arms:
 
     question = "What does it cost to read from whom?"
     measure = "p99-ms"                   # arms rank by it; default: throughput
@@ -19,6 +21,11 @@
 
 Seeds, faults, substrate and duration are the same for all arms, so that runs can be compared.  Each
 mistake is reported with its line before anything runs.  The file is read by the reader of drills.
+
+An arm runs as a scenario of a drill, once with each seed.  All outputs are written after each run:
+
+    store/experiments/<name>/<time>/          index.html, experiment.json
+    store/experiments/<name>/<time>/runs/     its run directories, as in any store
 """
 
 from __future__ import annotations
@@ -26,6 +33,7 @@ from __future__ import annotations
 import os
 import shlex
 from collections.abc import Iterator, Mapping, Sequence
+from itertools import product
 from pathlib import Path
 from typing import Any, Literal
 
@@ -135,6 +143,9 @@ class Experiment(msgspec.Struct, frozen=True, kw_only=True):
         return differences([arm.spec for arm in self.drill.scenarios])
 
 
+# --- reading the file ---------------------------------------------------------------------------
+
+
 def read_experiment(asked: Path, catalogs: Catalogs) -> Experiment:
     """Read an experiment's file, given by its path or by the name of one that comes with splitbrain.
 
@@ -165,7 +176,7 @@ def read_experiment(asked: Path, catalogs: Catalogs) -> Experiment:
     form, mistakes = form_of(path, form_values, {**lines, **default_lines}, "arm")
     problems += mistakes
     if not problems:
-        problems += [problem for row in form.scenarios for problem in _list_problems(row)]
+        problems += _list_problems(form.scenarios)
     if problems:
         raise MalformedExperiment(path, problems)
     scenarios, scenario_mistakes = scenarios_of(form, catalogs)
@@ -216,11 +227,11 @@ def _arm_problems(arms: Sequence[Any], lines: Mapping[TomlPath, int]) -> Iterato
                 )
 
 
-def _list_problems(form: ScenarioForm) -> Iterator[Problem]:
-    for key in _SINGLE_VALUE_KEYS:
-        if len(getattr(form, key)) > 1:
+def _list_problems(arms: Sequence[ScenarioForm]) -> Iterator[Problem]:
+    for arm, key in product(arms, _SINGLE_VALUE_KEYS):
+        if len(getattr(arm, key)) > 1:
             text = f"{key}: a list stands for many scenarios; an arm is one"
-            yield Problem(line=form.key_lines[key], scenario=form.name, text=text)
+            yield Problem(line=arm.key_lines[key], scenario=arm.name, text=text)
 
 
 def _duplicate_arms(arms: Sequence[Scenario]) -> Iterator[Problem]:
@@ -281,16 +292,9 @@ def differences(specs: Sequence[TestSpec]) -> tuple[Mapping[str, str], ...]:
     ({'rate': '100', 'tries': '1'}, {'rate': '100', 'tries': '5'}, {'rate': '7'})
     """
     settings = [_settings(spec) for spec in specs]
-    names = dict.fromkeys(name for settings_of_arm in settings for name in settings_of_arm)
-    differing_names = [
-        name
-        for name in names
-        if len({settings_of_arm.get(name) for settings_of_arm in settings}) > 1
-    ]
-    return tuple(
-        {name: settings_of_arm[name] for name in differing_names if name in settings_of_arm}
-        for settings_of_arm in settings
-    )
+    names = dict.fromkeys(name for arm in settings for name in arm)
+    differing = [name for name in names if len({arm.get(name) for arm in settings}) > 1]
+    return tuple({name: arm[name] for name in differing if name in arm} for arm in settings)
 
 
 def _settings(spec: TestSpec) -> Mapping[str, str]:
@@ -309,6 +313,9 @@ def _settings(spec: TestSpec) -> Mapping[str, str]:
         for name, value in fields.items()
         if value != ""
     }
+
+
+# --- running it ---------------------------------------------------------------------------------
 
 
 def plan_of(experiment: Experiment) -> Plan:
@@ -341,7 +348,8 @@ def perform(
         ci=ci_job(os.environ),
     )
     outputs = Outputs(experiment)
-    with Campaign(catalogs, reporter, jobs=jobs) as campaign:
+    campaign = Campaign(catalogs, reporter, jobs=jobs)
+    with campaign.signals.campaign():
         drill_record = campaign.run(
             plan_of(experiment),
             setting,
@@ -380,12 +388,8 @@ class Outputs:
         """The experiment's results so far."""
         experiment = self._experiment
         question = experiment.question
-        arms = tuple(
-            self._arm_record(scenario, differs)
-            for scenario, differs in zip(
-                drill_record.scenarios, experiment.differs, strict=True
-            )
-        )
+        pairs = zip(drill_record.scenarios, experiment.differs, strict=True)
+        arms = tuple(self._arm_record(scenario, differs) for scenario, differs in pairs)
         figures: Figures = {
             arm.name: {run.seed: run.figures for run in arm.runs if run.figures} for arm in arms
         }
@@ -449,9 +453,7 @@ def setting_words(experiment: Experiment) -> str:
         if spec.rate_hz
         else "as fast as they can",
     }
-    descriptions = [
-        descriptions for name, descriptions in shared.items() if name not in differs
-    ]
+    descriptions = [text for name, text in shared.items() if name not in differs]
     omitted = {*differs, *RunOptions.named(check=None)}  # the checks are set by default
     options = [f"{name}={value}" for name, value in spec.options.items() if name not in omitted]
     faults = ", ".join(arm.faults) or "no faults"

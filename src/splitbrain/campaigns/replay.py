@@ -44,7 +44,6 @@ def replay(directory: Path, catalog: Catalog, store: Path) -> ReplayResult:
     """Repeat a stored run.
 
     Args:
-        directory: of the run.
         catalog: with the plug-ins of that run.
         store: where the new run on real nodes has its directory.
 

@@ -101,7 +101,7 @@ def test_a_lost_worker_loses_only_its_present_run(cluster: Cluster, tmp_path: Pa
         wait_until(lambda: len(workers._client.nthreads()) == 1)
         workers._counted_s = 0
         assert workers.free == 0, "two tasks for one thread"
-        workers.start(Shrink(3, FAILING, ("lost-write",), 5.0))
+        workers.start(Shrink(3, FAILING, "lost-write", 5.0))
         workers.start(Run(4, FAILING, str(tmp_path / "store")))
         end_s = time.monotonic() + 250
         while len(replies) < 4 and time.monotonic() < end_s:

@@ -101,7 +101,6 @@ class DrillResult(msgspec.Struct, frozen=True, kw_only=True):
     """The result of a drill.
 
     Attributes:
-        seconds: how long it took.
         archived: how many files are in the archive, None without one.
     """
 
@@ -145,18 +144,18 @@ def perform(
     """
     began_s = time.monotonic()
     summary = os.environ.get(STEP_SUMMARY)
-    with Campaign(catalogs, reporter, jobs=request.jobs) as campaign:
+    campaign = Campaign(catalogs, reporter, jobs=request.jobs)
+    with campaign.signals.campaign():
+        setting = DrillSettings(
+            directory=new_directory(request.store / "drills" / plan.drill.name, "a drill's"),
+            command=request.command,
+            unknown_fails=request.unknown_fails,
+            deadline_s=request.deadline_s,
+            ci=ci_job(os.environ),
+        )
         record = campaign.run(
             plan,
-            DrillSettings(
-                directory=new_directory(
-                    request.store / "drills" / plan.drill.name, "a drill's"
-                ),
-                command=request.command,
-                unknown_fails=request.unknown_fails,
-                deadline_s=request.deadline_s,
-                ci=ci_job(os.environ),
-            ),
+            setting,
             outputs=partial(write_outputs, summary=Path(summary) if summary else None),
             seeds=SeedFile(request.seed_file, plan.drill.name),
         )
@@ -181,24 +180,16 @@ def new_directory(parent: Path, owner: str) -> Path:
 
 
 class Campaign:
-    """Runs the plan of a drill or an experiment.  As a context manager, it handles signals."""
+    """Runs the plan of a drill or an experiment.  Call ``run`` within ``signals.campaign()``."""
 
     def __init__(self, catalogs: Catalogs, reporter: Reporter, *, jobs: int) -> None:
         self._catalogs, self._reporter, self._jobs = catalogs, reporter, jobs
-        self._signals = Signals(own_process=True)
-        self._stack = contextlib.ExitStack()
+        self.signals = Signals(own_process=True)
         self._has_complained = False
-
-    def __enter__(self) -> Campaign:
-        self._stack.enter_context(self._signals.campaign())
-        return self
-
-    def __exit__(self, *_exception: object) -> None:
-        self._stack.close()
 
     def run(self, plan: Plan, setting: DrillSettings, **outputs: Any) -> DrillRecord:
         """Run a plan; ``outputs`` are the fields of ``Effects`` that write files."""
-        reporter, signals = self._reporter, self._signals
+        reporter, signals = self._reporter, self.signals
         parallel_runs = partial(
             ParallelRuns, jobs=self._jobs, signals=signals, progress=reporter.progress
         )
@@ -217,7 +208,7 @@ class Campaign:
 
     def _run_test(self, spec: TestSpec, store: Path) -> RunResult:
         catalog, progress = self._catalogs.of(spec.load), self._reporter.progress()
-        return run(spec, catalog, store=store, progress=progress, signals=self._signals)
+        return run(spec, catalog, store=store, progress=progress, signals=self.signals)
 
     def complain(self, text: str) -> None:
         """Report an output that could not be written."""

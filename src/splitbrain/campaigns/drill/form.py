@@ -66,7 +66,7 @@ class Problem(msgspec.Struct, frozen=True, kw_only=True):
     """One mistake.
 
     Attributes:
-        line: its line, counted from 1.
+        line: counted from 1.
         scenario: the scenario that has it; empty: it is outside of all scenarios.
         text: what is wrong and how to fix it.
         exit_code: 2 for what is malformed, 4 for what this machine cannot do.
@@ -234,9 +234,11 @@ def _convert_value(key: str, given: Any) -> Any:
     except ValueError as error:
         raise ValueError(f"{given!r}: {error}") from error
     if isinstance(converted, tuple):
-        for number, item in enumerate(converted):
-            if len(set(converted)) < len(converted) and item in converted[:number]:
+        seen = set()
+        for item in converted:
+            if item in seen:
                 raise ValueError(f"{item!r} stands there twice")
+            seen.add(item)
     return converted
 
 
@@ -376,9 +378,8 @@ class _Reader:
         for key, value in raw.items():
             if key not in KEYS:
                 known_keys = [*KEYS, *(["name"] if name else [])]
-                self._add_problem(
-                    (*table_path, key), str(UnknownName("key", key, known_keys)), name
-                )
+                text = str(UnknownName("key", key, known_keys))
+                self._add_problem((*table_path, key), text, name)
                 continue
             try:
                 values[key] = _convert_value(key, value)
@@ -426,12 +427,9 @@ class _Reader:
 
 def _merge(default: Any, own_value: Any) -> Any:
     if isinstance(own_value, Accept):
-        given_figures = {
-            key: value
-            for key, value in msgspec.structs.asdict(own_value).items()
-            if value is not None
-        }
-        return msgspec.structs.replace(default, **given_figures)
+        figures = msgspec.structs.asdict(own_value)
+        given = {key: value for key, value in figures.items() if value is not None}
+        return msgspec.structs.replace(default, **given)
     return {**default, **own_value}
 
 

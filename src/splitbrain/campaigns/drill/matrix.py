@@ -85,13 +85,12 @@ class Drill(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Catalogs:
-    """Catalogues with plug-ins; each set of plug-in files is loaded once."""
+    """Catalogs by the plugin files that a spec loads; each set of files is loaded once."""
 
     def __init__(self) -> None:
         self._loaded: dict[tuple[str, ...], Catalog] = {}
 
     def of(self, load: tuple[str, ...]) -> Catalog:
-        """The catalogue for a spec that loads these files."""
         if load not in self._loaded:
             self._loaded[load] = catalogs.load(load, catalogs.builtin())
         return self._loaded[load]
@@ -148,8 +147,6 @@ def read_drill(path: Path, catalogs: Catalogs, *, missing_fails: bool = False) -
     """Read and expand a drill's file.
 
     Args:
-        path: of the file.
-        catalogs: of names.
         missing_fails: refuse scenarios whose system is not installed, instead of skipping them.
 
     Raises:

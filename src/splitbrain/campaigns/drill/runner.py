@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import contextlib
 import os
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 from datetime import UTC, datetime
@@ -142,12 +142,10 @@ class Effects(msgspec.Struct, frozen=True, kw_only=True):
     """The side effects of a drill.
 
     Attributes:
-        run: runs one test, with its run directory made in the given store.
-        rerun_command: returns the command line that repeats a spec; called only if ``run`` failed.
+        rerun_command: called only if ``run`` failed.
         clock: seconds, monotonic.
         is_stopped: whether the user has asked to stop.
         outputs: writes all outputs of a record into a directory.
-        report: called after each run.
         complain: called with one line for each output that could not be written.
         warn: called with one line for any other problem.
         seeds: the file of failing seeds; None: they are not stored.
@@ -196,20 +194,20 @@ class _DrillProgress:
             is_stopped=effects.is_stopped,
         )
         self._started = datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
-        self._runs: dict[int, list[RunRecord]] = {}
-        self._skipped: dict[int, Counter[str]] = {}
+        self._runs = defaultdict[int, list[RunRecord]](list)
+        self._skipped = defaultdict[int, Counter[str]](Counter)
         self._remaining_turns = Counter(turn.scenario for turn in plan.turns)
         self._current_scenario: int | None = None
         self._turn_index = 0
         for scenario_index in range(len(plan.drill.scenarios)):
             if scenario_index not in plan.members:
-                self._skipped[scenario_index] = Counter([ANOTHER_SHARD])
+                self._skipped[scenario_index][ANOTHER_SHARD] += 1
 
     def carry_out(self, turn: Turn, early: EarlyRuns | None) -> None:
         has_started = early is not None and early.has_started(self._turn_index)
         reason = "" if has_started else self.gate.why_not(turn)
         if reason:
-            self._skipped.setdefault(turn.scenario, Counter())[reason] += 1
+            self._skipped[turn.scenario][reason] += 1
             self._end_turn(turn)
             return
         self._current_scenario = turn.scenario
@@ -227,7 +225,7 @@ class _DrillProgress:
             seconds=round(seconds, 3),
             repeated=turn.repeated,
         )
-        self._runs.setdefault(turn.scenario, []).append(run)
+        self._runs[turn.scenario].append(run)
         self._end_turn(turn)
         self._save()
         self._report(
@@ -292,20 +290,14 @@ class _DrillProgress:
             shard=plan.shard,
             unknown_fails=setting.unknown_fails,
             finished=self.finished,
-            scenarios=tuple(
-                self._scenario_record(scenario_index)
-                for scenario_index in range(len(plan.drill.scenarios))
-            ),
+            scenarios=tuple(map(self._scenario_record, range(len(plan.drill.scenarios)))),
             ci=setting.ci,
         )
 
     def _scenario_record(self, scenario_index: int) -> ScenarioRecord:
         scenario = self.plan.drill.scenarios[scenario_index]
         spec = scenario.spec
-        runs, skipped = (
-            self._runs.get(scenario_index, []),
-            self._skipped.get(scenario_index, Counter()),
-        )
+        runs, skipped = self._runs[scenario_index], self._skipped[scenario_index]
         if scenario_index == self._current_scenario:
             status: Status = "running"
         elif self._remaining_turns[scenario_index] > 0:

@@ -18,7 +18,6 @@ import re
 import tomllib
 from collections.abc import Mapping
 from pathlib import Path
-from typing import Any
 
 import msgspec
 
@@ -176,14 +175,9 @@ def _toml(entries: Entries) -> str:
 
 
 def _inline(entry: FailingSeed) -> str:
-    fields: dict[str, Any] = {
-        "verdict": _quoted(entry.verdict),
-        "since": _quoted(entry.since),
-        "passes": entry.passes,
-    }
-    if entry.note:
-        fields["note"] = _quoted(entry.note)
-    return "{ " + ", ".join(f"{name} = {value}" for name, value in fields.items()) + " }"
+    fields = f"verdict = {_quoted(entry.verdict)}, since = {_quoted(entry.since)}"
+    note = f", note = {_quoted(entry.note)}" if entry.note else ""
+    return f"{{ {fields}, passes = {entry.passes}{note} }}"
 
 
 def _key(word: str) -> str:

@@ -78,11 +78,11 @@ def skipped_why(runs: Sequence[RunRecord], skipped_counts: Mapping[str, int]) ->
     """
     if not skipped_counts:
         return ""
-    total = len(runs) + sum(skipped_counts.values())
+    skipped = sum(skipped_counts.values())
     reason = INTERRUPTED if skipped_counts.get(INTERRUPTED) else next(iter(skipped_counts))
     if reason == ANOTHER_SHARD:
         return ANOTHER_SHARD
-    return f"{reason}: {sum(skipped_counts.values())} of {total} seeds were not run"
+    return f"{reason}: {skipped} of {len(runs) + skipped} seeds were not run"
 
 
 def exit_code(record: DrillRecord) -> int:
@@ -108,9 +108,8 @@ def _exit_code(scenario: ScenarioRecord, unknown_fails: bool) -> int:
 
 
 def figures_of(result: Result) -> dict[str, float]:
-    stats: Mapping[str, Any] = {}
-    if "availability" in result.checkers:
-        stats = result.checkers["availability"].stats
+    availability = result.checkers.get("availability")
+    stats = {} if availability is None else availability.stats
     figures = {name: float(stats[name]) for name in _FIGURES if _is_figure(stats.get(name))}
     lost: Any = stats.get("lost")
     if not _is_figure(lost):

@@ -72,7 +72,6 @@ class DaskWorkers:
     """A hunt's ``Workers`` on a cluster.
 
     Args:
-        address: of the scheduler.
         load: plug-in files, which must be on each worker, too.
         local_workers: make the runs with a report.
 
@@ -84,7 +83,7 @@ class DaskWorkers:
     def __init__(self, address: str, load: Sequence[str], local_workers: LocalWorkers) -> None:
         check_address(address)
         need_driver("distributed", "dask")
-        self.address = address
+        self._address = address
         self._local_workers = local_workers
         self._hunt_id = secrets.token_hex(8)
         self._code = msgspec.json.encode(own_code(load))
@@ -106,7 +105,7 @@ class DaskWorkers:
 
     def _check_workers(self) -> None:
         """Raise HostError if a worker would not make the same runs as this machine."""
-        _check_versions(self._client, self.address)
+        _check_versions(self._client, self._address)
         results = self._client.run(difference, self._hunt_id, self._code, on_error="return")
         for name, result in results.items():
             if isinstance(result, OSError):  # the worker has just left
@@ -214,10 +213,8 @@ def _check_versions(client: Any, address: str) -> None:
     """Raise HostError if the scheduler or a worker has another version of splitbrain or Python."""
     versions = client.get_versions(packages=["splitbrain"])
     own_versions = _versions_of(versions["client"])
-    for name, host in {
-        f"the scheduler {address}": versions["scheduler"],
-        **versions["workers"],
-    }.items():
+    hosts = {f"the scheduler {address}": versions["scheduler"], **versions["workers"]}
+    for name, host in hosts.items():
         if _versions_of(host) != own_versions:
             raise HostError(f"{name} has {_versions_of(host)}; this machine has {own_versions}")
 

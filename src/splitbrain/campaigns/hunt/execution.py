@@ -13,8 +13,9 @@ from collections import Counter, deque
 from collections.abc import Callable, Iterable
 from contextlib import ExitStack
 from datetime import UTC, datetime
+from itertools import count
 from pathlib import Path
-from typing import Any, Protocol
+from typing import Protocol
 
 import msgspec
 
@@ -73,10 +74,9 @@ class Request(msgspec.Struct, frozen=True, kw_only=True):
         seed: decides which worlds are chosen; each run has a seed of its own.
         first: end with the first finding.
         past_errors: with ``first``, a run that broke does not end the hunt.
-        shrink: whether findings are shrunk.
     """
 
-    directory: Any
+    directory: Path
     seconds: float = float("inf")
     processor_s: float = float("inf")
     seed: int = 0
@@ -163,10 +163,6 @@ def run_hunt(
     """Hunt on the workers that suit the target, and write the page of the hunt's directory.
 
     Args:
-        target: what is tested.
-        request: limits the hunt.
-        catalogs: loads the target's plugins.
-        reporter: shows the hunt to the user.
         jobs: the number of simulations in parallel; by default as many as this machine allows.
         dask: the address of a Dask scheduler, for a simulated target.
         progress: called during runs on real nodes.
@@ -238,7 +234,7 @@ class Hunt:
         self._unsaved = Knowledge()
         self._complaint = ""
         self._steering = Steering(request.seed)
-        self._world_count = self._last_task_number = 0
+        self._world_numbers, self._task_numbers = count(1), count(1)
         self._running_tasks: dict[int, Task] = {}
         self._queued_tasks: deque[Task] = deque()
         self._followups: dict[int, Finding] = {}
@@ -316,26 +312,21 @@ class Hunt:
             elif self._is_time_over() or (self._request.first and self._followups):
                 return
             else:
-                self._world_count += 1
-                task = self._make_run(
-                    self._world(self._steering.choose(self._world_count, self._knowledge))
-                )
+                choice = self._steering.choose(next(self._world_numbers), self._knowledge)
+                task = self._make_run(self._world(choice))
             self._running_tasks[task.number] = task
             self._workers.start(task)
 
     def _make_run(self, spec: TestSpec, *, report: bool = False) -> Run:
         """A task with a new number; each run on real nodes leaves a run directory."""
-        self._last_task_number += 1
-        leaves_files = report or spec.substrate != "sim"
-        return Run(
-            self._last_task_number, spec, str(self._records.runs) if leaves_files else ""
-        )
+        store = str(self._records.runs) if report or spec.substrate != "sim" else ""
+        return Run(next(self._task_numbers), spec, store)
 
     def _try_again(self, findings: Iterable[Finding]) -> None:
         """Queue runs of the findings that earlier hunts have made in this target."""
-        target = self._world(Choice(0))
+        target = _target_of(self._world(Choice(0)))
         for finding in findings:
-            if _same_target(finding.spec, target) and not finding.gone:
+            if _target_of(finding.spec) == target and not finding.gone:
                 small = finding.small
                 self._retry(finding, finding.spec if small is None else small.spec)
 
@@ -350,21 +341,16 @@ class Hunt:
         if finding.tried < (2 if is_simulated else _REAL_TRIES):
             return self._make_run(finding.spec, report=True)
         if finding.small is not None and not finding.test:
-            self._last_task_number += 1
             store = str(self._records.runs)
-            return Report(self._last_task_number, finding.small, finding.cause.kind, store)
+            return Report(next(self._task_numbers), finding.small, finding.cause.kind, store)
         remaining_s = min(_SHRINK_S, self._request.seconds - self._seconds)
         is_shrinkable = is_simulated and is_violation(finding.cause) and self._request.shrink
-        if (
-            not is_shrinkable
-            or finding.small
-            or finding.failed < finding.tried
-            or remaining_s <= 0
-        ):
-            return None
-        self._last_task_number += 1
-        kinds = tuple(dict.fromkeys((finding.cause.kind, *finding.kinds)))
-        return Shrink(self._last_task_number, finding.spec, kinds, remaining_s)
+        repeats = finding.failed >= finding.tried
+        if is_shrinkable and repeats and finding.small is None and remaining_s > 0:
+            return Shrink(
+                next(self._task_numbers), finding.spec, finding.cause.kind, remaining_s
+            )
+        return None
 
     # --- replies ----------------------------------------------------------------------------------
 
@@ -425,14 +411,10 @@ class Hunt:
     def _record_failure(self, failure: Finding) -> None:
         """Record the failure of a world's run, and follow it up if it is the first of its cause."""
         spec = failure.spec
-        extended_options = {
-            **spec.options,
-            **RunOptions.named(recovery_seconds=_RECOVERY_LIMIT_S),
-        }
-        if failure.cause.kind in STUCK and spec.options != extended_options:
-            self._queued_tasks.append(
-                self._make_run(msgspec.structs.replace(spec, options=extended_options))
-            )
+        options = {**spec.options, **RunOptions.named(recovery_seconds=_RECOVERY_LIMIT_S)}
+        if failure.cause.kind in STUCK and spec.options != options:
+            patient_spec = msgspec.structs.replace(spec, options=options)
+            self._queued_tasks.append(self._make_run(patient_spec))
             return
         finding = msgspec.structs.replace(
             failure,
@@ -515,13 +497,8 @@ def _followed_up(finding: Finding, reply: Reply, failure: Finding | None) -> Fin
     )
 
 
-def _same_target(spec: TestSpec, other: TestSpec) -> bool:
-    return (spec.system, spec.substrate, spec.bugs, spec.load) == (
-        other.system,
-        other.substrate,
-        other.bugs,
-        other.load,
-    )
+def _target_of(spec: TestSpec) -> tuple[object, ...]:
+    return spec.system, spec.substrate, spec.bugs, spec.load
 
 
 def _today() -> str:

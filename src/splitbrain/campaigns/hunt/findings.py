@@ -34,6 +34,7 @@ ended: the kinds, with their checkers."""
 _BROKEN = ("checker-crashed", "broken-contract")
 """Reasons for *unknown* that show a bug in splitbrain or a plugin."""
 _DETAIL_MAX = 120
+WORLDS_MAX = 4
 
 
 def is_violation(cause: Cause) -> bool:
@@ -98,17 +99,8 @@ def by_cause(findings: Iterable[Finding]) -> Sequence[Sequence[Finding]]:
     groups: dict[object, list[Finding]] = {}
     for finding in findings:
         cause, spec = finding.cause, finding.spec
-        group_key = (
-            spec.system,
-            spec.bugs,
-            cause.kind,
-            cause.checker,
-            cause.detail,
-            finding.faults,
-        )
-        groups.setdefault(finding.key if finding.small is None else group_key, []).append(
-            finding
-        )
+        key = (spec.system, spec.bugs, cause.kind, cause.checker, cause.detail, finding.faults)
+        groups.setdefault(finding.key if finding.small is None else key, []).append(finding)
     return tuple(map(tuple, groups.values()))
 
 
@@ -121,9 +113,6 @@ class Tally(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     def __add__(self, newer: Tally) -> Tally:
         worlds = (*self.worlds, *(spec for spec in newer.worlds if spec not in self.worlds))
         return Tally(runs=self.runs + newer.runs, worlds=worlds[-WORLDS_MAX:])
-
-
-WORLDS_MAX = 4
 
 
 class Knowledge(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):

@@ -30,6 +30,9 @@ from splitbrain.runner.catalog import Catalog
 
 FORMAT = 1
 """Version of ``hunt.json``; a reader refuses a newer one."""
+_COMMANDS_MAX = 10
+"""So many of the rarest places get the command of a run that reached them."""
+_GENERATOR = b'<meta name="generator" content="splitbrain'
 
 
 class Records:
@@ -39,11 +42,7 @@ class Records:
         self.directory = directory
         self.file = directory / "hunt.json"
         self.page = directory / "index.html"
-
-    @property
-    def runs(self) -> Path:
-        """The store of the findings' runs."""
-        return self.directory / "runs"
+        self.runs = directory / "runs"
 
     def read(self) -> Knowledge:
         """The stored knowledge; empty if there is no file.
@@ -90,9 +89,7 @@ class Records:
         return total
 
 
-_COMMANDS_MAX = 10
-"""So many of the rarest places get the command of a run that reached them."""
-_GENERATOR = b'<meta name="generator" content="splitbrain'
+# --- the page -----------------------------------------------------------------------------------
 
 
 def coverage(knowledge: Knowledge, catalog: Catalog) -> Sequence[PlaceCoverage]:

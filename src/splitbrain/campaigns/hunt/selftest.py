@@ -87,10 +87,7 @@ def hunt_each(
     """Hunt for one bug after the other, until the user stops it.
 
     Args:
-        bugs: their names.
-        directory: of the campaign.
         limit_s: processor time for each bug.
-        seed: of the hunts.
         shrink: whether findings are shrunk, those of earlier hunts too.
         hunt: carries out the hunt for a bug.
         report: called with the result for each bug.

@@ -55,18 +55,13 @@ class Shrink(msgspec.Struct, frozen=True):
 
     number: int
     spec: TestSpec
-    kinds: tuple[str, ...]
+    kind: str
     seconds: float
     store: ClassVar[str] = ""
 
 
 class Report(msgspec.Struct, frozen=True):
-    """Run a shrunk spec, and write the report and test that show the bug to others.
-
-    Attributes:
-        kind: of the anomaly.
-        store: as of a run.
-    """
+    """Run a shrunk spec, and write the report and test that show the bug to others."""
 
     number: int
     small: Shrunk
@@ -75,7 +70,6 @@ class Report(msgspec.Struct, frozen=True):
 
     @property
     def spec(self) -> TestSpec:
-        """The shrunk spec."""
         return self.small.spec
 
 
@@ -151,7 +145,7 @@ def _shrink(task: Shrink, catalog: Catalog) -> Shrunk:
 
     try:
         return shrink_spec(
-            task.spec, task.kinds, catalog, seconds=task.seconds, progress=progress
+            task.spec, task.kind, catalog, seconds=task.seconds, progress=progress
         )
     except _TimeOver as time_over:
         return time_over.best
@@ -207,15 +201,13 @@ class LocalWorkers(WorkerPool[int]):
         self.submit(task.number, _perform_in_worker, task)
 
     def replies(self, timeout_s: float) -> list[Reply]:
-        return [
-            Reply(
-                number,
-                broken_run(HostError(f"the process of this run has ended ({value.reason})")),
-            )
-            if isinstance(value, WorkerExit)
-            else value
-            for number, value in self.results(timeout_s)
-        ]
+        replies = []
+        for number, reply in self.results(timeout_s):
+            if isinstance(reply, WorkerExit):
+                error = HostError(f"the process of this run has ended ({reply.reason})")
+                reply = Reply(number, broken_run(error))
+            replies.append(reply)
+        return replies
 
 
 _WORKER_CATALOGS = Catalogs()

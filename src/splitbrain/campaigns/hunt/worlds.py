@@ -97,7 +97,6 @@ class Target:
     Args:
         workloads: to choose from; empty: those that suit the system.
         settings: of ``splitbrain run``, by name; only those that the user gave.
-        catalog: of names.
 
     Raises:
         RequestError: a malformed setting, or an unknown name.
@@ -140,8 +139,12 @@ class Target:
             choice.seed, self._catalog, workloads=workloads, system=system, near=choice.near
         )
         if not self.simulated:
-            fixed_settings = {"workload": world.workload, "seed": choice.seed}
-            settings = {**_REAL, **self._settings, **fixed_settings}
+            settings = {
+                **_REAL,
+                **self._settings,
+                "workload": world.workload,
+                "seed": choice.seed,
+            }
             spec = make_spec(settings, self._catalog)
             has_draws = "all" in faults_of(settings["nemesis"])
             return with_draws(spec, self._catalog) if has_draws else spec
@@ -244,9 +247,7 @@ def draw_world(
 
     Args:
         seed: decides everything, and is the seed of the run, too.
-        catalog: of names.
         workloads: those to choose from; empty: all that suit a hunt and the system.
-        system: the name of the system under test.
         near: a world most of whose settings are kept.
 
     Raises:

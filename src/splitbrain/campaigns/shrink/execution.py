@@ -26,7 +26,6 @@ class SmallRun(msgspec.Struct, frozen=True, kw_only=True):
     """The run of a smaller test.
 
     Attributes:
-        shrunk: the test.
         finished: its result, with directory and report.
         test: the pytest file in that directory.
         failed, tried: the anomaly occurred in ``failed`` of ``tried`` runs.
@@ -41,27 +40,24 @@ class SmallRun(msgspec.Struct, frozen=True, kw_only=True):
 
 def shrink_spec(
     spec: TestSpec,
-    kinds: Sequence[str],
+    kind: str,
     catalog: Catalog,
     *,
     seconds: float,
     progress: Callable[[Shrunk], None] | None = None,
 ) -> Shrunk:
-    """The smallest simulated test that was found to have the first of these kinds of anomalies.
+    """The smallest simulated test that was found to have this kind of anomaly.
 
     Args:
         spec: of a run with that anomaly.
-        kinds: of all anomalies of that run, the leading one first.
-        catalog: of names.
         seconds: the limit in processor time; then the smallest test so far is returned.
         progress: called after each attempt with the smallest test so far.
 
     Raises:
         CannotError: the spec itself does not show such an anomaly.
     """
-    return Search(
-        kinds[0], lambda tried: run(tried, catalog, store=None), seconds, progress
-    ).shrink(spec)
+    search = Search(kind, lambda tried: run(tried, catalog, store=None), seconds, progress)
+    return search.shrink(spec)
 
 
 def shrink_run(
@@ -76,7 +72,6 @@ def shrink_run(
     """Shrink a stored run, and write the small run and a pytest file.
 
     Args:
-        directory: of the run.
         load: plug-in files; by default those of the run.
         store: where the small run has its directory.
         seconds: the limit, in processor time if the run was simulated, else in wall-clock time.
@@ -95,27 +90,20 @@ def shrink_run(
         raise RequestError(
             f"{directory}: the run is {result.verdict}, so there is nothing to shrink"
         )
-    kinds = [finding.anomaly.kind for finding in findings(result)]
+    kind = findings(result)[0].anomaly.kind
     if original.spec.substrate == "sim":
-        shrunk = shrink_spec(original.spec, kinds, catalog, seconds=seconds, progress=progress)
-        return write_small_run(shrunk, kinds[0], catalog, store)
-    search = SearchOnNodes(kinds[0], catalog, store, seconds, progress, attempts=attempts)
+        shrunk = shrink_spec(original.spec, kind, catalog, seconds=seconds, progress=progress)
+        return write_small_run(shrunk, kind, catalog, store)
+    search = SearchOnNodes(kind, catalog, store, seconds, progress, attempts=attempts)
     shrunk = search.shrink(repeated_spec(original.spec, original.history))
     search.count()
     return _with_test(
-        shrunk, kinds[0], catalog, search.run, failed=search.failed, tried=search.tried
+        shrunk, kind, catalog, search.run, failed=search.failed, tried=search.tried
     )
 
 
 def write_small_run(shrunk: Shrunk, kind: str, catalog: Catalog, store: Path) -> SmallRun:
-    """Run a small simulated test: a run directory with its report, and a pytest file.
-
-    Args:
-        shrunk: from ``shrink_spec``.
-        kind: of the anomaly.
-        catalog: of names.
-        store: where the directory is made.
-    """
+    """Run a small simulated test: a run directory with its report, and a pytest file."""
     finished = run(shrunk.spec, catalog, store=store)
     return _with_test(
         shrunk, kind, catalog, finished, failed=int(kind in finished.kinds), tried=1

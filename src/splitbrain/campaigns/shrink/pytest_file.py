@@ -41,7 +41,6 @@ def python_test(
 
     Args:
         spec: of a test with the anomaly.
-        system: of the spec.
         kind: of the anomaly; names the test.
         sentence: the verdict, for the docstring.
         failed: how many runs had the anomaly.

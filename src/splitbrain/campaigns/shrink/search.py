@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import TypeVar
 
 import msgspec
+from msgspec.structs import replace
 
 from splitbrain.campaigns.shrink.spec import (
     faults_of,
@@ -36,6 +37,7 @@ from splitbrain.campaigns.shrink.spec import (
     with_rounded_times,
     with_short_waits,
     with_small_numbers,
+    without_indexes,
     without_node,
 )
 from splitbrain.checkers.bands import phase_marks
@@ -167,7 +169,7 @@ class Search:
         """
         until_s = self._clock() + retry_s
         for number in range(_SEEDS_MAX):
-            if self._try_once(msgspec.structs.replace(spec, seed=spec.seed + number)):
+            if self._try_once(replace(spec, seed=spec.seed + number)):
                 return True
             if self._was_refused or self._clock() >= until_s or self.time_is_over():
                 break
@@ -218,17 +220,15 @@ class Search:
 
         Scripting is tried again whenever the test has become smaller.
         """
-        replace = msgspec.structs.replace
         main_ns = phase_marks(self.run.history)["main"]
         needed_s = (self.anomaly_end_ns() - main_ns) / 1e9 + _AFTER_S
         if needed_s < self.spec.time_limit_s and self.try_spec(
             replace(self.spec, time_limit_s=round(needed_s, 1))
         ):
             self.use_script()
-        faults = self.spec.nemesis
         if not self.spec.operations:
             minimize(
-                faults,
+                self.spec.nemesis,
                 lambda kept: self.try_spec(replace(self.spec, nemesis=kept), retry_s=_RETRY_S),
             )
             self.simplify_cluster()
@@ -248,7 +248,7 @@ class Search:
         return next(anomaly.ops for anomaly in anomalies if anomaly.kind == self._kind)
 
     def _with_operations(self, operations: Iterable[ScriptedOperation]) -> TestSpec:
-        return msgspec.structs.replace(self.spec, operations=tuple(operations))
+        return replace(self.spec, operations=tuple(operations))
 
     def run_briefly(self, step: Callable[[], None]) -> None:
         """Limit this step to a share of the time: runs may be faster later, with fewer nodes."""
@@ -375,13 +375,9 @@ class Search:
         smaller_spec = reduce(without_node, reversed(nodes), self.spec)
         if self.try_spec(smaller_spec, retry_s=_RETRY_S):
             return True
+        names = smaller_spec.options.keys()
         return self._was_refused and any(  # an option may need so many nodes
-            self.try_spec(
-                with_options(
-                    smaller_spec, [name for name in smaller_spec.options if name != option]
-                ),
-                retry_s=_RETRY_S,
-            )
+            self.try_spec(with_options(smaller_spec, names - {option}), retry_s=_RETRY_S)
             for option in _droppable_options(smaller_spec)
         )
 
@@ -394,12 +390,7 @@ class Search:
 
     def simplify(self) -> None:
         """Make the small test easier to read."""
-        replace = msgspec.structs.replace
-        self.try_spec(
-            self._with_operations(
-                replace(operation, index=-1) for operation in self.spec.operations
-            )
-        )
+        self.try_spec(without_indexes(self.spec))
         if not self.try_spec(renumber_workers(self.spec, bound=False)):
             self.try_spec(renumber_workers(self.spec, bound=True))
         for unit_ns in (_SECOND // 2, _SECOND // 10, _SECOND // 100, _SECOND // 1000):
@@ -434,8 +425,6 @@ class SearchOnNodes(Search):
     test's run is kept.
 
     Args:
-        kind: of the anomaly.
-        catalog: of names.
         store: where runs have their directories.
         seconds: the limit in wall-clock time, including the runs of ``count``.
         progress: called some times a second with the smallest test so far; None until one has failed.
@@ -571,7 +560,6 @@ def minimize(
 
     Args:
         items: ``holds`` is true for all of them together; that is not tested.
-        holds: the property.
         min_count: the minimum number of items in the result.
     """
     kept = tuple(items)

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any
 
-import msgspec
+from msgspec.structs import replace
 
 from splitbrain.checkers.bands import phase_marks
 from splitbrain.contracts.option import words_of
@@ -54,7 +54,7 @@ def requested_faults(history: History) -> tuple[ScheduledFault, ...]:
 
 def scripted_spec(spec: TestSpec, history: History) -> TestSpec:
     """The spec that repeats the faults and operations of a run at their times."""
-    return msgspec.structs.replace(
+    return replace(
         spec,
         nemesis=(),
         nemesis_interval_s=None,
@@ -84,7 +84,7 @@ def repeated_spec(spec: TestSpec, history: History) -> TestSpec:
     }
     schedule = (*scripted.schedule, *reversed(stops.values()))
     last_ns = max((fault.time_ns for fault in schedule), default=0)
-    return msgspec.structs.replace(
+    return replace(
         scripted,
         schedule=schedule,
         time_limit_s=max(spec.time_limit_s, round((last_ns - marks["main"]) / 1e9 + 1, 1)),
@@ -109,7 +109,7 @@ def faults_of(schedule: Iterable[ScheduledFault]) -> tuple[Fault, ...]:
 
 def only_until(spec: TestSpec, time_ns: int) -> TestSpec:
     """The spec with only the faults and operations up to a time."""
-    return msgspec.structs.replace(
+    return replace(
         spec,
         schedule=tuple(fault for fault in spec.schedule if fault.time_ns <= time_ns),
         operations=tuple(
@@ -132,7 +132,7 @@ def only_around(spec: TestSpec, begin_ns: int, end_ns: int) -> TestSpec:
     operations = [
         operation for operation in spec.operations if first_ns <= operation.time_ns <= end_ns
     ]
-    return msgspec.structs.replace(with_faults(spec, faults), operations=tuple(operations))
+    return replace(with_faults(spec, faults), operations=tuple(operations))
 
 
 def tidy_spec(spec: TestSpec) -> TestSpec:
@@ -141,18 +141,21 @@ def tidy_spec(spec: TestSpec) -> TestSpec:
     If nodes are not ready at 0 s, everything is delayed.
     """
     first_ns = min(step_times(spec), default=0)
-    operations = tuple(
-        msgspec.structs.replace(operation, index=-1) for operation in spec.operations
-    )
-    spec = msgspec.structs.replace(spec, operations=operations)
+    spec = without_indexes(spec)
     spec = map_times(spec, lambda time_ns: round((time_ns - first_ns) / _TIDY_NS) * _TIDY_NS)
     return renumber_workers(with_small_numbers(spec), bound=True)
+
+
+def without_indexes(spec: TestSpec) -> TestSpec:
+    """The spec whose operations do not have their indexes in the original history."""
+    operations = tuple(replace(operation, index=-1) for operation in spec.operations)
+    return replace(spec, operations=operations)
 
 
 def with_faults(spec: TestSpec, faults: Iterable[Fault]) -> TestSpec:
     """The spec with only these faults."""
     schedule = sorted((event for fault in faults for event in fault), key=lambda e: e.time_ns)
-    return msgspec.structs.replace(spec, schedule=tuple(schedule))
+    return replace(spec, schedule=tuple(schedule))
 
 
 def with_plain_faults(spec: TestSpec) -> TestSpec:
@@ -166,9 +169,7 @@ def with_plain_faults(spec: TestSpec) -> TestSpec:
             parameters = {"cut": parameters["cut"]}
         parameters.pop("leader", None)
         schedule += [
-            msgspec.structs.replace(
-                event, id=f"{name}-{number}", targets=start.targets, parameters=parameters
-            )
+            replace(event, id=f"{name}-{number}", targets=start.targets, parameters=parameters)
             for event in fault
         ]
     return with_faults(spec, [tuple(schedule)])
@@ -178,7 +179,7 @@ def with_cut(spec: TestSpec, fault_index: int, cut: Sequence[Sequence[str]]) -> 
     """The spec in which the fault at an index cuts other links."""
     faults = list(faults_of(spec.schedule))
     faults[fault_index] = tuple(
-        msgspec.structs.replace(event, parameters={**event.parameters, "cut": list(cut)})
+        replace(event, parameters={**event.parameters, "cut": list(cut)})
         for event in faults[fault_index]
     )
     return with_faults(spec, faults)
@@ -188,7 +189,7 @@ def with_options(spec: TestSpec, names: Iterable[str]) -> TestSpec:
     """The spec with only these options; the others have their defaults."""
     kept_names = set(names)
     options = {name: value for name, value in spec.options.items() if name in kept_names}
-    return msgspec.structs.replace(spec, options=options)
+    return replace(spec, options=options)
 
 
 def step_times(spec: TestSpec) -> tuple[int, ...]:
@@ -204,15 +205,11 @@ def with_rounded_times(spec: TestSpec, unit_ns: int) -> TestSpec:
 
 def map_times(spec: TestSpec, new_time: Callable[[int], int]) -> TestSpec:
     """The spec with all times of faults and operations mapped by a function."""
-    schedule = tuple(
-        msgspec.structs.replace(fault, time_ns=new_time(fault.time_ns))
-        for fault in spec.schedule
-    )
+    schedule = tuple(replace(fault, time_ns=new_time(fault.time_ns)) for fault in spec.schedule)
     operations = tuple(
-        msgspec.structs.replace(operation, time_ns=new_time(operation.time_ns))
-        for operation in spec.operations
+        replace(operation, time_ns=new_time(operation.time_ns)) for operation in spec.operations
     )
-    return msgspec.structs.replace(spec, schedule=schedule, operations=operations)
+    return replace(spec, schedule=schedule, operations=operations)
 
 
 def with_short_waits(
@@ -256,15 +253,15 @@ def without_node(spec: TestSpec, node: str) -> TestSpec:
         parameters = _rename_nodes(fault.parameters, node, new_names)
         if fault.parameters.get("cut") and not parameters["cut"]:
             continue
-        schedule.append(msgspec.structs.replace(fault, targets=targets, parameters=parameters))
+        schedule.append(replace(fault, targets=targets, parameters=parameters))
     worker_numbers = _WorkerNumbers(len(remaining_nodes))
     operations = []
     for operation in spec.operations:
         number = operation.worker % len(spec.nodes)
         node_index = (number - (number > removed_index)) % len(remaining_nodes)
         worker = worker_numbers.of(operation.worker, node_index)
-        operations.append(msgspec.structs.replace(operation, worker=worker))
-    return msgspec.structs.replace(
+        operations.append(replace(operation, worker=worker))
+    return replace(
         spec,
         nodes=remaining_nodes,
         options=_rename_in_options(spec.options, new_names, node),
@@ -357,14 +354,10 @@ def renumber_workers(spec: TestSpec, *, bound: bool) -> TestSpec:
     nodes = len(spec.nodes) if bound else 1
     worker_numbers = _WorkerNumbers(nodes)
     operations = tuple(
-        msgspec.structs.replace(
-            operation, worker=worker_numbers.of(operation.worker, operation.worker % nodes)
-        )
+        replace(operation, worker=worker_numbers.of(operation.worker, operation.worker % nodes))
         for operation in spec.operations
     )
-    return msgspec.structs.replace(
-        spec, operations=operations, concurrency=worker_numbers.count
-    )
+    return replace(spec, operations=operations, concurrency=worker_numbers.count)
 
 
 def with_small_numbers(spec: TestSpec) -> TestSpec:
@@ -377,20 +370,18 @@ def with_small_numbers(spec: TestSpec) -> TestSpec:
     def renumber(value: Any) -> Any:
         if isinstance(value, list | tuple) and value and isinstance(value[0], list | tuple):
             return [
-                [kind, keys.of(key), values.of(element)]
-                if len(rest) == 0
-                else [kind, key, element, *rest]
+                [kind, key, element, *rest]
+                if rest
+                else [kind, keys.of(key), values.of(element)]
                 for kind, key, element, *rest in value
             ]
         return values.of(value)
 
     operations = tuple(
-        msgspec.structs.replace(
-            operation, key=keys.of(operation.key), value=renumber(operation.value)
-        )
+        replace(operation, key=keys.of(operation.key), value=renumber(operation.value))
         for operation in spec.operations
     )
-    return msgspec.structs.replace(spec, operations=operations)
+    return replace(spec, operations=operations)
 
 
 class _Renumbering:
