@@ -23,6 +23,7 @@ import hashlib
 import os
 import secrets
 import shlex
+from collections import Counter
 from collections.abc import Generator, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, cast
@@ -35,6 +36,7 @@ if TYPE_CHECKING:
 
 _SEED_COUNT: Final = 1_000_000
 _BASE_SEED: Final = "splitbrain_base_seed"
+_BASE_SEED_KEY: Final = pytest.StashKey[int]()
 _RESULTS_KEY: Final = pytest.StashKey[list["WatchedResult"]]()
 _REPETITION: Final = "splitbrain_repetition"
 _EXPECT_VALUES: Final = ("valid", "invalid", "unknown", "any")
@@ -92,9 +94,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def pytest_configure(config: pytest.Config) -> None:
     """Register the marker, and choose the base seed; xdist's workers get that of the controller."""
     arguments = "workload, ..."
-    if config.getoption(
-        "markers"
-    ):  # only --markers prints them, and only it pays for the import
+    if config.getoption("markers"):  # only --markers prints them, so only it needs the import
         from splitbrain.runner.request import ARGUMENTS
 
         arguments = ", ".join(["workload", "*", *list(ARGUMENTS)[1:], "expect"])
@@ -113,9 +113,6 @@ def pytest_configure(config: pytest.Config) -> None:
     )
 
 
-_BASE_SEED_KEY: Final = pytest.StashKey[int]()
-
-
 @pytest.hookimpl(optionalhook=True)
 def pytest_configure_node(node: Any) -> None:
     """Send the base seed to a worker of xdist."""
@@ -126,11 +123,8 @@ def pytest_report_header(config: pytest.Config) -> str | None:
     """The base seed; with xdist it is printed even if no test needs it."""
     names = ("on", "seed", "base-seed", "store")
     has_options = any(config.getoption(f"--splitbrain-{name}") is not None for name in names)
-    return (
-        _base_seed_line(config)
-        if has_options or getattr(config.option, "numprocesses", None)
-        else None
-    )
+    has_workers = getattr(config.option, "numprocesses", None)
+    return _base_seed_line(config) if has_options or has_workers else None
 
 
 def pytest_report_collectionfinish(
@@ -183,11 +177,7 @@ def splitbrain_repetition(request: pytest.FixtureRequest) -> int:
 
 
 class Runner:
-    """Runs tests for one test function: the fixture ``splitbrain_run``.
-
-    Args:
-        item: the test function.
-    """
+    """Runs tests for one test function: the fixture ``splitbrain_run``."""
 
     def __init__(self, item: pytest.Item) -> None:
         self._item = item
@@ -384,17 +374,14 @@ def _repeat_lines(item: pytest.Item, result: WatchedResult) -> list[str]:
 
 def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> None:
     """The number of runs by verdict, and the base seed that repeats them."""
-    counts: dict[str, int] = {}
+    counts = Counter[str]()
     for reports in terminalreporter.stats.values():
         for report in reports:
             if getattr(report, "when", None) == "call" or getattr(report, "skipped", False):
                 for name, value in getattr(report, "user_properties", ()):
                     if name == "splitbrain_verdict":
-                        counts[value] = counts.get(value, 0) + 1
+                        counts[value] += 1
     if counts:
-        counts_text = ", ".join(
-            f"{count} {verdict}" for verdict, count in sorted(counts.items())
-        )
-        terminalreporter.write_line(
-            f"splitbrain: {counts_text}; {_base_seed_line(config)[12:]}"
-        )
+        verdicts = ", ".join(f"{count} {verdict}" for verdict, count in sorted(counts.items()))
+        seed = _base_seed_line(config).removeprefix("splitbrain: ")
+        terminalreporter.write_line(f"splitbrain: {verdicts}; {seed}")

@@ -24,7 +24,14 @@ from splitbrain.commands.flags import (
     retention_of,
     retention_options,
 )
-from splitbrain.commands.output import LiveLine, aligned, error_row, leave, pruned_text
+from splitbrain.commands.output import (
+    LiveLine,
+    LiveScreen,
+    aligned,
+    error_row,
+    leave,
+    pruned_text,
+)
 from splitbrain.contracts.settings import duration_s, duration_words, shard_of
 
 if TYPE_CHECKING:
@@ -138,16 +145,14 @@ def print_plan(plan: Plan, *, as_json: bool, jobs: int = 1) -> None:
     click.echo(plan_text(plan, jobs))
     width = max((len(row["name"]) for row in rows), default=0)
     for row in rows:
-        repeated_text = (
-            f", first {', '.join(map(str, row['repeated']))} again" if row["repeated"] else ""
-        )
+        prefix = f"line {row['line']:3}  {row['name']:{width}}"
         if row["missing"]:
-            click.echo(
-                f"line {row['line']:3}  {row['name']:{width}}  skipped: {row['missing']}"
-            )
+            click.echo(f"{prefix}  skipped: {row['missing']}")
             continue
+        repeated = ", ".join(map(str, row["repeated"]))
+        repeated_text = f", first {repeated} again" if repeated else ""
         click.echo(
-            f"line {row['line']:3}  {row['name']:{width}}  {row['workload']} on {row['on']}, faults: "
+            f"{prefix}  {row['workload']} on {row['on']}, faults: "
             f"{', '.join(row['nemesis']) or 'none'}, expect {row['expect']}, seeds "
             f"{seeds_text(row['seeds'])}{repeated_text}, about {duration_words(row['seconds'])}"
         )
@@ -213,14 +218,13 @@ def seeds_text(seeds: list[int]) -> str:
 # --- progress and results -----------------------------------------------------------------------
 
 
-class Screen:
+class Screen(LiveScreen):
     """Prints the progress and the results of a drill."""
 
     def __init__(self, plan: Plan, *, as_json: bool, jobs: int = 1) -> None:
+        super().__init__(as_json=as_json)
         self._plan = plan
         self._jobs = jobs
-        self._json = as_json
-        self._live = LiveLine(sys.stderr)
         self._is_live = sys.stderr.isatty() and not as_json
         self._width = max((len(scenario.name) for scenario in plan.drill.scenarios), default=0)
 
@@ -229,21 +233,12 @@ class Screen:
         for scenario in self._plan.missing:
             self._print(f"     skipped {scenario.name:{self._width}}  {scenario.missing}")
 
-    def _print(self, text: str) -> None:
-        self._live.clear()
-        click.echo(text, err=self._json)
-
     def progress(self) -> LiveLine | None:
         """The callback for the progress of the next run: a live line on a terminal, else None."""
         if not self._is_live:
             return None
-        self._live.restart()
-        return self._live
-
-    def complain(self, text: str) -> None:
-        """Print an error that does not end the drill."""
-        self._live.clear()
-        click.echo(f"splitbrain: {text}", err=True)
+        self.live.restart()
+        return self.live
 
     def report(self, report: RunReport) -> None:
         run, scenario = report.run, report.scenario

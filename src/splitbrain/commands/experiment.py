@@ -73,10 +73,11 @@ def command(
     except MalformedDrill as error:
         refuse(error, as_json=as_json)
     if dry_run:
-        for experiment in experiments if not as_json else ():
-            print_plan(experiment, jobs)
         if as_json:
             _print_json([plan_row(experiment, jobs) for experiment in experiments])
+        else:
+            for experiment in experiments:
+                print_plan(experiment, jobs)
         return
     records = []
     for experiment in experiments:

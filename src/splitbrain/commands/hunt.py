@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import secrets
-import sys
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -12,7 +11,7 @@ import click
 import msgspec
 
 from splitbrain.commands.flags import JOBS, JSON, LOAD, POSITIVE, SHRINK, STORE, setting_option
-from splitbrain.commands.output import LiveLine, leave, size_text
+from splitbrain.commands.output import LiveScreen, leave, size_text
 from splitbrain.contracts.settings import SETTINGS, duration_words
 from splitbrain.errors import RequestError
 from splitbrain.results.text import plural
@@ -44,11 +43,7 @@ def _test_settings(command: Callable[..., Any]) -> Callable[..., Any]:
 @click.command("hunt")
 @click.argument("workloads", nargs=-1, metavar="[WORKLOAD ...]")
 @click.option(
-    "--minutes",
-    type=POSITIVE,
-    default=10.0,
-    show_default=True,
-    help="Length of the hunt.",
+    "--minutes", type=POSITIVE, default=10.0, show_default=True, help="Length of the hunt."
 )
 @click.option("--seed", type=int, help="Seed of the hunt. Default: drawn and printed.")
 @click.option("--first", is_flag=True, help="End with the first finding.")
@@ -59,9 +54,7 @@ def _test_settings(command: Callable[..., Any]) -> Callable[..., Any]:
 )
 @SHRINK
 @click.option(
-    "--dask",
-    metavar="tls://HOST:PORT",
-    help="Hunt on the cluster of this Dask scheduler.",
+    "--dask", metavar="tls://HOST:PORT", help="Hunt on the cluster of this Dask scheduler."
 )
 @JOBS
 @_test_settings
@@ -100,9 +93,7 @@ def command(
     settings = {
         name: value
         for name, value in arguments.items()
-        if value is not None
-        and value is not False
-        and value != ()  # 0 is a value, but 0 == False
+        if value not in (None, ()) and value is not False  # 0 is a value, but 0 == False
     }
     target = Target(workloads, settings, catalogs.of(arguments["load"]))
     request = Request(
@@ -120,18 +111,14 @@ def command(
     outcome = run_hunt(
         target, request, catalogs, screen, jobs=jobs, dask=dask, progress=screen.live
     )
-    screen.end(request, outcome, target.places, outcome.page)
+    screen.end(request, outcome, target.places)
     if outcome.lost_scheduler:
         screen.complain(f"the hunt ended early: the Dask scheduler {dask} is gone")
     leave(worst_exit([outcome.exit_code, 4 if outcome.lost_scheduler else 0]))
 
 
-class Screen:
+class Screen(LiveScreen):
     """Prints the progress and the findings of a hunt."""
-
-    def __init__(self, *, as_json: bool) -> None:
-        self._json = as_json
-        self.live = LiveLine(sys.stderr)
 
     def progress(self, figures: Figures) -> None:
         self.live.show(figures_text(figures), figures.seconds)
@@ -139,21 +126,7 @@ class Screen:
     def finding(self, finding: Finding) -> None:
         self._print(finding_text(finding))
 
-    def complain(self, text: str) -> None:
-        self.live.clear()
-        click.echo(f"splitbrain: {text}", err=True)
-
-    def _print(self, text: str) -> None:
-        self.live.clear()
-        click.echo(text, err=self._json)
-
-    def end(
-        self,
-        request: Request,
-        outcome: HuntResult,
-        places: Sequence[str],
-        page: Path | None = None,
-    ) -> None:
+    def end(self, request: Request, outcome: HuntResult, places: Sequence[str]) -> None:
         """Print the summary of the whole hunt."""
         from splitbrain.campaigns.hunt.findings import by_cause
 
@@ -167,8 +140,8 @@ class Screen:
             self._print(f"places     {reached} of {len(places)} reached so far")
         if outcome.total.runs > knowledge.runs:
             self._print(f"all hunts  {_effort_text(outcome.total)}")
-        if page is not None:
-            self._print(f"page       {page}")
+        if outcome.page is not None:
+            self._print(f"page       {outcome.page}")
         self._print(f"directory  {request.directory}, seed {request.seed}")
         if self._json:
             click.echo(msgspec.json.encode(hunt_output(request, outcome, places)))

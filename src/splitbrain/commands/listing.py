@@ -191,11 +191,7 @@ def _description(place: Place) -> str:
     >>> _description(Place("toy-late", "it comes late", prevented="it is always first"))
     'it comes late (prevented: it is always first)'
     """
-    return (
-        f"{place.description} (prevented: {place.prevented})"
-        if place.prevented
-        else place.description
-    )
+    return place.description + (f" (prevented: {place.prevented})" if place.prevented else "")
 
 
 def summary_of(factory: object, product: str = "") -> str:

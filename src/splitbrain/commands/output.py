@@ -278,3 +278,20 @@ class LiveLine:
             self._stream.flush()
         except (OSError, ValueError):
             self._is_terminal, self._last_logged_s = False, float("inf")
+
+
+class LiveScreen:
+    """Prints lines above a live line.  With ``--json`` they go to stderr."""
+
+    def __init__(self, *, as_json: bool) -> None:
+        self._json = as_json
+        self.live = LiveLine(sys.stderr)
+
+    def complain(self, text: str) -> None:
+        """Print an error that does not end the command."""
+        self.live.clear()
+        click.echo(f"splitbrain: {text}", err=True)
+
+    def _print(self, text: str) -> None:
+        self.live.clear()
+        click.echo(text, err=self._json)

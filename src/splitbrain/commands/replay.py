@@ -28,11 +28,10 @@ def command(run: Path, store: Path, load: tuple[str, ...], as_json: bool) -> Non
     from splitbrain.campaigns.replay import replay, stored_catalog
 
     replayed = replay(run, stored_catalog(run, load), store)
+    difference = replayed.difference
     if as_json:
         click.echo(msgspec.json.encode(replayed.output))
-        leave(0 if replayed.outcome == "same" else 1)
-    difference = replayed.difference
-    if replayed.finished is not None:
+    elif replayed.finished is not None:
         print_finished(replayed.finished)
         click.echo(f"before  {replayed.before}\nnow     {replayed.now}")
     elif difference is None:

@@ -63,9 +63,7 @@ _LOG_INTERVAL_S = 10.0
     help="Keep the cluster as this file declares it, also when the file changes.",
 )
 @click.option(
-    "--dry-run",
-    is_flag=True,
-    help="Of --spec: only print the next steps, with their reasons.",
+    "--dry-run", is_flag=True, help="Of --spec: only print the next steps, with their reasons."
 )
 @click.option(
     "--growth",

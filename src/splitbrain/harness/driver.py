@@ -353,7 +353,7 @@ class _Driver:
         served_nodes = {
             nodes[thread % len(nodes)]
             for thread in range(self._spec.concurrency)
-            if not unserved_mask >> (thread + 1) & 1
+            if not unserved_mask & thread_bit(thread)
         }
         silent_nodes = [name for name in dict.fromkeys(nodes) if name not in served_nodes]
         return {name: await self.setup.read_log_tail(name) for name in silent_nodes}
@@ -599,9 +599,8 @@ class _Driver:
 
     def _record_violations(self) -> None:
         """Record each invariant that simulated nodes have broken, once."""
-        for violation in tuple(self.setup.run.visits.violations.values())[
-            self._recorded_violations :
-        ]:
+        violations = tuple(self.setup.run.visits.violations.values())
+        for violation in violations[self._recorded_violations :]:
             self._recorded_violations += 1
             self._record_event(BROKEN, violation._asdict())
 
@@ -613,13 +612,9 @@ class _Driver:
             if name not in self._active_marks:
                 self._mark_count += 1
                 id_ = f"{fault}-{MARKED}-{self._mark_count}"
-                self._active_marks[name] = {
-                    "id": id_,
-                    "fault": fault,
-                    "targets": [],
-                    MARKED: True,
-                }
-                self._record_mark("start", self._active_marks[name])
+                value = {"id": id_, "fault": fault, "targets": [], MARKED: True}
+                self._active_marks[name] = value
+                self._record_mark("start", value)
 
     def _record_mark(self, verb: str, value: Mapping[str, Any]) -> None:
         proof = {"target": "system", "effective": True, "observed": "marked by the user"}
@@ -642,9 +637,8 @@ class _Driver:
             try:
                 self._ledger.observe(op)
             except (TypeError, LookupError, ValueError, AttributeError) as exc:
-                self._ledger = (
-                    None  # the checker meets the same malformed value, and reports it
-                )
+                # The checker meets the same malformed value, and reports it.
+                self._ledger = None
                 self.setup.record_message(f"final reads are not repeated: {one_line(exc)}")
         if not self._flushing:
             self._flushing = True

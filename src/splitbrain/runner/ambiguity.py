@@ -15,21 +15,14 @@ import msgspec
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.linearizable.checker import LinearizableChecker
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Result
-from splitbrain.errors import (
-    RequestError,
-)
+from splitbrain.errors import RequestError
 from splitbrain.history.file_events import Order, OrderedEvents
 from splitbrain.history.formats import Recorded
 from splitbrain.history.history import History
 from splitbrain.history.op import Op
 from splitbrain.runner.catalog import Catalog
 from splitbrain.runner.check_options import CheckOptions, TxnModel
-from splitbrain.runner.judge import (
-    applicable_options,
-    enforced,
-    judge_history,
-    make_checker,
-)
+from splitbrain.runner.judge import applicable_options, enforced, judge_history, make_checker
 
 _READS: Final = ("read", "get")
 TRANSACTIONS: Final = get_args(TxnModel)
@@ -82,11 +75,7 @@ def make_judge(
 
 
 def judge_recorded(
-    recorded: Recorded,
-    model: str,
-    options: CheckOptions,
-    catalog: Catalog,
-    budget: Budget,
+    recorded: Recorded, model: str, options: CheckOptions, catalog: Catalog, budget: Budget
 ) -> Judgement:
     """The verdict of a file, with a note if it depends on the meaning of a read of nil."""
     judge = make_judge(model, recorded.options, options, catalog, budget)
@@ -187,10 +176,6 @@ def _judge_order(order: Order, judge: _Judge) -> Judgement:
 
 def _undecided(judgement: Judgement, reason: str) -> Judgement:
     result = Result(
-        verdict=UNKNOWN,
-        reason="order",
-        summary=reason,
-        assumed=judgement.result.assumed,
-        anomalies=(),
+        verdict=UNKNOWN, reason="order", summary=reason, assumed=judgement.result.assumed
     )
     return msgspec.structs.replace(judgement, result=result)

@@ -54,11 +54,7 @@ from splitbrain.runner import catalog as catalogs
 from splitbrain.runner.ambiguity import TRANSACTIONS, Judgement, judge_recorded, make_judge
 from splitbrain.runner.catalog import Catalog, Parts, parts_of
 from splitbrain.runner.check_options import CheckOptions, parse_arguments
-from splitbrain.runner.judge import (
-    enforced,
-    judge_run,
-    rare_garbage_collection,
-)
+from splitbrain.runner.judge import enforced, judge_run, over_budget, rare_garbage_collection
 
 T = TypeVar("T")
 
@@ -284,25 +280,22 @@ def _check_run(path: Path, options: CheckOptions, catalog: Catalog, began: float
             result = make_judge(options.model, {}, options, catalog, budget)(run.history)
         except BadOperation as error:
             raise _located(error, file, "jsonl", independent=False) from error
-        notes = (*notes, *_result_notes(result, _file_model(options.model, catalog)))
+        notes += _result_notes(result, _file_model(options.model, catalog))
     else:
         parts, checker_options = _run_checkers(path, run.spec, options, catalog)
         result = judge_run(parts, run.history, budget, **checker_options)
         result = complete_result(result, parts.spec, run.history, run.events, parts.system)
         if options.witness and not _checks_linearizability(parts):
-            notes = (
-                *notes,
-                f"{path}: --witness has no effect: the run has no linearizability check",
-            )
+            notes += (f"{path}: --witness has no effect: the run has no linearizability check",)
         if options.model_options().keys() & {"level", *_RUN_CHECKERS}:
-            notes = (*notes, f"{path}: checked with other settings; result.json is unchanged")
+            notes += (f"{path}: checked with other settings; result.json is unchanged",)
             run = msgspec.structs.replace(run, spec=parts.spec)
         else:
             result = with_tried_faults(result, tried_faults_of(run.result))
             try:
                 write_result(path, with_overview(result, run))
             except HostError as error:  # a read-only archive can still be checked
-                notes = (*notes, f"{error}; the verdict was not kept")
+                notes += (f"{error}; the verdict was not kept",)
     if options.report is not None:
         from splitbrain.runner.report import write_run_report
 
@@ -455,9 +448,7 @@ def _check_events(events: Iterable[Op], options: CheckOptions, catalog: Catalog)
     except Contradiction as error:
         raise BadOperation(error.op, error.problem) from error
     except BudgetExhausted as spent:
-        summary = f"undecided within the budget: allow more {spent}"
-        result = Result(verdict=UNKNOWN, summary=summary, reason="budget")
-        judgement = Judgement(result, recorded.history)
+        judgement = Judgement(over_budget(spent), recorded.history)
     return _conclude(_IN_MEMORY, recorded, judgement, options, catalog)
 
 

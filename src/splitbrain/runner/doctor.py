@@ -7,7 +7,7 @@ import importlib.metadata
 import os
 import platform
 import shutil
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 
 import splitbrain
 from splitbrain.contracts.fault import Fault
@@ -18,16 +18,14 @@ from splitbrain.runner.catalog import Catalog, make_system
 from splitbrain.runner.resolve import abilities
 
 Row = tuple[str, str, str]
+_LOSES_POWER = "any program can lose power, and have a slow, failing or full disk"
 
 
 def diagnose(catalog: Catalog) -> Sequence[Row]:
+    python = f"{platform.python_version()} on {platform.system()} {platform.release()}"
     rows: list[Row] = [
         ("splitbrain", "yes", splitbrain.__version__),
-        (
-            "python",
-            "yes",
-            f"{platform.python_version()} on {platform.system()} {platform.release()}",
-        ),
+        ("python", "yes", python),
         ("cores", "yes", str(os.cpu_count())),
     ]
     for package in ("msgspec", "numpy", "networkx", "grpcio", "protobuf"):
@@ -68,8 +66,10 @@ def _substrate_rows(name: str, catalog: Catalog) -> list[Row]:
         (reason,) = reasons  # reported once
         return [(f"--on {name}", "no", reason)]
     rows = [(f"--on {name}", "yes", "")]
-    if name in _FURTHER_ROWS:
-        rows.extend(_FURTHER_ROWS[name]())
+    if name == "docker":
+        rows += _docker_rows()
+    elif name == "local":
+        rows += _local_rows()
     try:
         impossible = substrate.impossible(
             TestSpec(workload="register", substrate=substrate.name)
@@ -109,29 +109,20 @@ def _local_rows() -> list[Row]:
     from splitbrain.substrates.lossy_disk.client import why_impossible
 
     problem = why_impossible()
-    words = problem or _LOSES_POWER
-    return [*_cgroup_rows(), ("local: FUSE", "no" if problem else "yes", words)]
+    return [_cgroup_row(), ("local: FUSE", "no" if problem else "yes", problem or _LOSES_POWER)]
 
 
-_LOSES_POWER = "any program can lose power, and have a slow, failing or full disk"
-
-
-def _cgroup_rows() -> list[Row]:
+def _cgroup_row() -> Row:
     from splitbrain.substrates.tools.cgroups import writable_cgroups
 
     for parent in writable_cgroups():
-        return [
-            ("local: cgroups", "yes", f"each node is paused and killed in one below {parent}")
-        ]
+        return (
+            "local: cgroups",
+            "yes",
+            f"each node is paused and killed in one below {parent}",
+        )
     words = (
         "each process of a node is paused and killed by a signal; for a cgroup a node be root, or let "
         "systemd-run --user --scope -p Delegate=yes start splitbrain"
     )
-    return [("local: cgroups", "no", words)]
-
-
-_FURTHER_ROWS: Mapping[str, Callable[[], list[Row]]] = {
-    "docker": _docker_rows,
-    "local": _local_rows,
-}
-"""Further rows of a substrate."""
+    return ("local: cgroups", "no", words)

@@ -59,15 +59,14 @@ class _Running:
     async def primaries(self) -> Sequence[str]:
         """The primaries, if the system knows them without its nodes; else none."""
         if self.primary_names is None:
-            request_primaries = getattr(self._test.system, "primaries", None)
             self.primary_names = ()
-            with contextlib.suppress(Exception):
+            system: Any = self._test.system
+            with contextlib.suppress(
+                Exception
+            ):  # it may need its nodes, or have no such method
                 async with asyncio.timeout(_REQUEST_S):
-                    self.primary_names = (
-                        tuple(await request_primaries(self._test.spec, self._testbed))
-                        if request_primaries
-                        else ()
-                    )
+                    names = await system.primaries(self._test.spec, self._testbed)
+                    self.primary_names = tuple(names)
         return self.primary_names
 
     async def admin(self, action: str, arguments: Mapping[str, Any]) -> Mapping[str, Any]:
@@ -137,9 +136,8 @@ class _Rehearsal:
         end_ns = round(spec.time_limit_s * 1e9)
         await self._carry_out(composed_nemesis, Until(nemesis(faults), end_ns))
         self._add_line("heal")
-        await self._carry_out(
-            composed_nemesis, nemesis(lift(self._open_faults.stops(composed_nemesis.functions)))
-        )
+        stops = self._open_faults.stops(composed_nemesis.functions)
+        await self._carry_out(composed_nemesis, nemesis(lift(stops)))
         await composed_nemesis.teardown()
 
     async def _carry_out(self, composed_nemesis: ComposedNemesis, generator: Any) -> None:
@@ -158,9 +156,8 @@ class _Rehearsal:
             if isinstance(action, WaitUntil):
                 testbed.now_ns = max(action.time_ns, testbed.now_ns + 1)
             elif isinstance(action, Pseudo):
-                testbed.now_ns += (
-                    round(float(action.op.value or 0) * 1e9) if action.op.f == "sleep" else 0
-                )
+                if action.op.f == "sleep":
+                    testbed.now_ns += round(float(action.op.value or 0) * 1e9)
                 interpreter.complete(action.thread, action.op, testbed.now_ns)
             elif isinstance(action, Invoke):
                 completion = await self._invoke(composed_nemesis, action.op)
@@ -189,11 +186,9 @@ class _Rehearsal:
         value = op.value if isinstance(op.value, Mapping) else {}
         words = [*value.get("targets", ()), str(value.get("parameters", {}).get("shape", ""))]
         depends_on_leader = any("leader" in str(word) or word == "follower" for word in words)
-        return (
-            "; who leads is asked then"
-            if depends_on_leader and not self._running.primary_names
-            else ""
-        )
+        if depends_on_leader and not self._running.primary_names:
+            return "; who leads is asked then"
+        return ""
 
     def _add_line(self, text: str, line_index: int | None = None) -> None:
         time_s = self._testbed.time_ns() / 1e9

@@ -299,11 +299,12 @@ def _check_within(
         with enforced(budget, _GRACE_S):
             return checker.check(history, options, budget)
     except BudgetExhausted as spent:
-        return Result(
-            verdict=UNKNOWN,
-            summary=f"undecided within the budget: allow more {spent}",
-            reason="budget",
-        )
+        return over_budget(spent)
+
+
+def over_budget(spent: BudgetExhausted) -> Result:
+    summary = f"undecided within the budget: allow more {spent}"
+    return Result(verdict=UNKNOWN, summary=summary, reason="budget")
 
 
 # --- limits for code that does not check its budget ---------------------------------------------

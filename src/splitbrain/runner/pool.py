@@ -238,14 +238,8 @@ def jobs_here(job_bytes: int = _RUN_BYTES) -> int:
         job_bytes: memory of each; by default that of a simulated run.
     """
     cores = len(os.sched_getaffinity(0))
-    return max(
-        1,
-        min(
-            cores,
-            _cgroup_cores(_read_text(_CGROUP / "cpu.max"), cores),
-            _jobs_in_memory(job_bytes),
-        ),
-    )
+    quota = _cgroup_cores(_read_text(_CGROUP / "cpu.max"), cores)
+    return max(1, min(cores, quota, _jobs_in_memory(job_bytes)))
 
 
 def _cgroup_cores(limit: str, cores: int) -> int:

@@ -86,7 +86,6 @@ def run_trial(
 
     Args:
         given: some of ``ARGUMENTS``.
-        store: the results directory.
         seed: replaces the seed in ``given``.
         beside: the directory in which the files of ``load``, ``faults`` and ``operations`` are looked
             up first.

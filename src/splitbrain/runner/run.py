@@ -88,9 +88,7 @@ class BrokenRun(msgspec.Struct, frozen=True, kw_only=True):
         return cls(
             error=type(error).__name__,
             sentence=sentence,
-            exit_code=getattr(error, "exit_code", 4)
-            if isinstance(error, SplitbrainError)
-            else 4,
+            exit_code=error.exit_code if isinstance(error, SplitbrainError) else 4,
             directory=directory,
             interrupted=isinstance(error, Abandoned),
             depends_on_seed=not isinstance(error, Abandoned | CannotError | RequestError),
@@ -112,7 +110,6 @@ def run(
 
     Args:
         test: a spec, or a test that has been resolved from one and has not run yet.
-        catalog: resolves the names in the spec.
         store: the results directory.  None keeps the history of a simulation in memory.
         progress: called about five times a second.
         signals: handles SIGINT and SIGTERM during a stored run; by default a new ``Signals``.  A run

@@ -97,7 +97,6 @@ class StopOnAnomaly:
     """Checks a run whenever its progress is reported, and ends it at the first violation.
 
     Args:
-        test: about to run.
         directory: of the run; its history.jsonl must exist.
         recorder: of the run; records why it ended.
 

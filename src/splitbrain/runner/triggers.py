@@ -119,7 +119,6 @@ class _Repetitions:
             bands: the faults, the likeliest first.
             active_count: how many of them were active during an operation of the evidence; the others
                 are tried only until a trigger is found.
-            kind: of the anomaly.
 
         Raises:
             BudgetExhausted: no time is left for another repetition, or one was not decided in time.
@@ -135,12 +134,8 @@ class _Repetitions:
                     return
             trigger_count += is_clean
             self.results.append((band, is_clean))
-            if (
-                index == 0
-                and not is_clean
-                and len(bands) > 1
-                and not _is_clean(self._repeat(()))
-            ):
+            first_is_not_needed = index == 0 and not is_clean
+            if first_is_not_needed and len(bands) > 1 and not _is_clean(self._repeat(())):
                 self.results += [(other, False) for other in bands[1:]]
                 return
 

@@ -38,7 +38,6 @@ def write_system(
 
     Args:
         name: letters, digits and _; a - becomes _ in the files' names.
-        directory: where the files are written.
         catalog: its names cannot be used again.
         endpoints: whether the system runs already, instead of being started by the test.
         sql: whether it speaks SQL, instead of having keys and values.
@@ -94,9 +93,8 @@ def _first_command(name: str, system: str, *, endpoints: bool, sql: bool) -> str
 
 
 def _check_free(name: str, written: Written, catalog: Catalog) -> None:
-    if not (name.isascii() and name.isidentifier() and name[0].isalpha()) or keyword.iskeyword(
-        name
-    ):
+    is_identifier = name.isascii() and name.isidentifier() and name[0].isalpha()
+    if not is_identifier or keyword.iskeyword(name):
         raise RequestError(
             f"name {name!r}: it becomes a Python file, so letters, digits and _ are needed, "
             "such as my_store"
