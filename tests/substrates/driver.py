@@ -38,7 +38,7 @@ async def main(directory: str, label: str, *arguments: str) -> None:
     ]
     hosts = "".join(argument.removeprefix("hosts=") for argument in settings if "=" in argument)
     argv = arguments[len(settings) :] or ("sleep", "600")
-    heal()  # as each command does before it makes a journal
+    await asyncio.to_thread(heal)  # as each command does before it makes a journal
     journal = FileJournal(f"{directory}/journal.jsonl", label=label)
     run = RunInfo(
         spec=TestSpec(

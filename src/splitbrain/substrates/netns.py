@@ -83,7 +83,7 @@ class NetnsTestbed(PacketTestbed[NamespaceHost]):
             address = f"{address_of(subnet, run.spec.nodes, name)}:{PORT}"
             paths = self.files.paths(name, address, further_ports(address, run.ports))
             self.add(NamespaceHost(name, paths, run))
-        # It only keeps the namespace alive.
+        # This agent only keeps the namespace alive.
         self._bridge = await _start_agent(run, "bridge", log)
         hosts = [node.host for node in self.nodes.values()]
         pids = await gather_all(host.start_agent(log) for host in hosts)

@@ -184,7 +184,7 @@ class ProgramSystem(System):
                 "attribute client; see docs/own-service.md"
             )
         if spec.vocabulary == "txn" and client_factory(type(self), "txn") is not None:
-            # Transactions have no prefix for keys of their own.
+            # The keys of transactions get no prefix, so they could overwrite existing data.
             refuse_existing_containers(spec, self.name)
         self.refuse_control(spec)
         for package, requirement in self.drivers.items():

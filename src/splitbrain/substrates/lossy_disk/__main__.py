@@ -107,7 +107,7 @@ class _Server:
 
     def listen(self, path: str) -> None:
         """Serve commands until the process ends."""
-        # Only libfuse's main loop handles them.
+        # Only libfuse's main loop handles these signals.
         signal.pthread_sigmask(signal.SIG_BLOCK, _SIGNALS)
         self._mount_events.get()
         with socket.socket(socket.AF_UNIX) as listener:
@@ -150,7 +150,7 @@ class _Server:
 def main(backing: str, mountpoint: str, control: str) -> None:
     ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGTERM, 0, 0, 0)
     _, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
-    # Each open file needs one.
+    # Each open file needs a file descriptor.
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard_limit, hard_limit))
     server = _Server(os.path.abspath(backing), os.path.abspath(mountpoint))
     threading.Thread(target=server.listen, args=(control,), daemon=True).start()

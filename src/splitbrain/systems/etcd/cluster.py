@@ -86,7 +86,7 @@ async def status_of(member: Member, place: str) -> pb.StatusResponse:
     Raises:
         HostError: it is too old.
         Definite: it does not answer.
-        Undetermined: likewise.
+        Undetermined: the request timed out, or the connection was lost.
     """
     status: pb.StatusResponse = await member.ask(pb.StatusRequest(), leaderless=True)
     if numbers_of(status.version) < _MIN_VERSION:

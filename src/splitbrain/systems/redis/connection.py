@@ -320,7 +320,7 @@ async def settings_of(line: Line) -> Mapping[str, str]:
 
     Raises:
         Definite: it does not answer.
-        Undetermined: likewise.
+        Undetermined: the request timed out, or the connection was lost.
     """
     info, *replies = await line.ask_all(
         [("INFO", "replication"), *(("CONFIG", "GET", name) for name in _SETTING_NAMES)]
