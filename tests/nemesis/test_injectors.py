@@ -13,8 +13,7 @@ from splitbrain import FaultInjector, HarnessError, Injection, Stream, Unsupport
 from splitbrain.checkers.bands import ONE_SHOT, fault_bands
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.env.random import Random
-from splitbrain.nemesis.base import FaultContext
-from splitbrain.nemesis.checked import checked_draw
+from splitbrain.nemesis.base import FaultContext, checked_draw
 from splitbrain.nemesis.faults import restart
 from splitbrain.results.runs import read_run
 from splitbrain.runner import catalog

@@ -24,8 +24,14 @@ from splitbrain.harness.validate import check_awaitable, short_repr
 from splitbrain.history.op import Op
 from splitbrain.nemesis import rotation as schedules
 from splitbrain.nemesis import targets as roles
-from splitbrain.nemesis.base import FaultContext, FaultInjector, FaultSet, down
-from splitbrain.nemesis.checked import proofs_problems, value_problems
+from splitbrain.nemesis.base import (
+    FaultContext,
+    FaultInjector,
+    FaultSet,
+    down,
+    proofs_problems,
+    value_problems,
+)
 from splitbrain.nemesis.custom import Action, FunctionFault, Observe, fault
 from splitbrain.nemesis.faults import ALL, partition
 from splitbrain.nemesis.ledger import Harm, Ledger

@@ -17,8 +17,13 @@ from splitbrain.errors import HarnessError
 from splitbrain.harness.heal import HEAL_ALL, heal_and_restart
 from splitbrain.harness.phases import scheduled_id
 from splitbrain.history.op import NEMESIS, Op
-from splitbrain.nemesis.base import FaultContext, FaultInjector, FaultSet, gather_in_order
-from splitbrain.nemesis.checked import checked_call
+from splitbrain.nemesis.base import (
+    FaultContext,
+    FaultInjector,
+    FaultSet,
+    checked_call,
+    gather_in_order,
+)
 from splitbrain.nemesis.moments import WaitingFaults, missed
 from splitbrain.nemesis.rotation import (
     MomentOptions,

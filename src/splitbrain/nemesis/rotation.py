@@ -37,8 +37,7 @@ from splitbrain.contracts.generator import PENDING, Context, Emit, Generator, Pe
 from splitbrain.contracts.option import MOST, Options, option
 from splitbrain.env.random import Random, Stream
 from splitbrain.history.op import NEMESIS, Op
-from splitbrain.nemesis.base import FaultInjector
-from splitbrain.nemesis.checked import checked_draw
+from splitbrain.nemesis.base import FaultInjector, checked_draw
 from splitbrain.nemesis.faults.partition import PartitionOptions
 from splitbrain.nemesis.ledger import HOLDS
 from splitbrain.nemesis.targets import ROLES
