@@ -21,8 +21,8 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.workload import Kv, OpenKv, Workload
 from splitbrain.env.random import Stream
 from splitbrain.errors import RequestError
+from splitbrain.harness.generator.transform import AdaptiveGenerator
 from splitbrain.history.op import Op
-from splitbrain.workloads.adaptive_generator import AdaptiveGenerator
 from splitbrain.workloads.clients import CONTENDED, CasOptions, KvClient, change
 from splitbrain.workloads.keys import (
     FinalReads,

@@ -26,9 +26,9 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.workload import Locks, Txn, Workload
 from splitbrain.env.random import Stream
 from splitbrain.errors import Definite
+from splitbrain.harness.generator.transform import AdaptiveGenerator
 from splitbrain.history.history import History
 from splitbrain.history.op import Op
-from splitbrain.workloads.adaptive_generator import AdaptiveGenerator
 from splitbrain.workloads.clients import SessionClient
 from splitbrain.workloads.txn_client import (
     Guarantee,

@@ -30,8 +30,8 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.workload import Transactions, Txn, TxnOptions, Workload
 from splitbrain.env.random import Stream
 from splitbrain.errors import HarnessError
+from splitbrain.harness.generator.transform import AdaptiveGenerator
 from splitbrain.history.op import Op
-from splitbrain.workloads.adaptive_generator import AdaptiveGenerator
 from splitbrain.workloads.durability import with_durability
 from splitbrain.workloads.keys import (
     ReadShare,
