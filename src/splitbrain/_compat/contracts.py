@@ -1,13 +1,18 @@
-"""Released functions and attributes of ``contracts`` that read options by their names."""
+"""Released names of ``contracts`` and ``env`` that splitbrain itself no longer uses."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from typing import Any
 
 from splitbrain.contracts.option import Option, milliseconds_by_node
 from splitbrain.contracts.shared_options import TestbedOptions
 from splitbrain.contracts.spec import TestSpec
+from splitbrain.contracts.workload import Locks, Queues
+from splitbrain.env.places import Place
+
+OpenLocks = Callable[[str], Awaitable[Locks]]
+OpenQueues = Callable[[str], Awaitable[Queues]]
 
 SITE_DELAY_MS = TestbedOptions().site_delay_ms
 TOPOLOGY_OPTIONS = {
@@ -18,6 +23,13 @@ TOPOLOGY_OPTIONS = {
 def values_of(declared: Mapping[str, Option], given: Mapping[str, Any]) -> dict[str, Any]:
     """The given options, with the defaults of the declared options that are not given."""
     return {name: option.default for name, option in declared.items()} | dict(given)
+
+
+def unreached(places: Mapping[str, Place], reached: Collection[str]) -> Sequence[Place]:
+    """The places that are not among ``reached``, without those that are prevented."""
+    return [
+        place for name, place in places.items() if name not in reached and not place.prevented
+    ]
 
 
 def driven(spec: TestSpec) -> bool:

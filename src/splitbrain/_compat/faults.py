@@ -20,6 +20,7 @@ from splitbrain.contracts.option import Option
 from splitbrain.contracts.test import FaultPackage, World
 from splitbrain.env.random import Random, Stream
 from splitbrain.errors import HarnessError, whose
+from splitbrain.harness.generator.lift import DONE
 from splitbrain.harness.validate import check_awaitable, short_repr
 from splitbrain.history.op import Op
 from splitbrain.nemesis import rotation as schedules
@@ -38,7 +39,6 @@ from splitbrain.nemesis.ledger import Harm, Ledger
 from splitbrain.nemesis.packages import completion_of, fault_packages, injection_of
 from splitbrain.nemesis.rotation import (
     MomentOptions,
-    NoOperations,
     Overrides,
     PlannedFault,
     Rotation,
@@ -505,7 +505,7 @@ def rotation(
     overrides: Overrides = Overrides(),  # noqa: B008 - frozen
 ) -> Generator:
     if not families:
-        return NoOperations()
+        return DONE
     plan = Plan(families, interval_ns, random, overrides)
     return Rotation(plan=plan, due_ns=plan.first_ns(now_ns))
 
@@ -521,8 +521,6 @@ def check_family(
     """The family, wrapped so that all its results are checked.
 
     Args:
-        family: what a factory of ``NEMESES`` made.
-        nodes: names of the testbed's nodes.
         promised_faults: the faults that its factory names; None: any.
 
     Raises:
@@ -563,7 +561,6 @@ class CheckedFamily:
         return kinds
 
     def draft(self, name: str, stream: Stream) -> Draft:
-        """A checked draft of a fault."""
         draft = self.family.draft(name, stream)
         problems = draft_problems(draft, self.faults, self._nodes, self.one_shot)
         if problems:

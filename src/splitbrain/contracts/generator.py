@@ -28,6 +28,9 @@ class Pending(Enum):
 
 PENDING: Final = Pending.PENDING
 
+PSEUDO: Final = frozenset({"sleep", "log"})
+"""Operations that the harness carries out itself and does not record."""
+
 
 class Emit(msgspec.Struct, frozen=True):
     """An operation to invoke, at its ``time_ns`` or later, and the generator that follows.

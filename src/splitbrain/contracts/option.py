@@ -185,11 +185,9 @@ class Option(msgspec.Struct, frozen=True, kw_only=True):
 
     def _range(self) -> str:
         least, most = self.between or (0, MOST)
-        return (
-            f"of at least {least:.7g}"
-            if most == math.inf
-            else f"from {least:.7g} to {most:.7g}"
-        )
+        if most == math.inf:
+            return f"of at least {least:.7g}"
+        return f"from {least:.7g} to {most:.7g}"
 
     def _check_choices(self, name: str, value: Any) -> None:
         choices = words_of(value)

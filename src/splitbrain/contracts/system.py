@@ -116,7 +116,6 @@ class System:
         takes_endpoints: it can be a system that is already running, given by ``--endpoints``.
         login: environment variables by which a client program can log in.
         checks: what it offers for ``--check``.
-        bugs: seeded bugs by name.
         admin_actions: what ``RunningSystem.admin`` understands.
         faults_of: the bundled system whose own faults, roles and partition shapes apply to it.
         places: the rare states that its nodes and clients report in simulation, by name.
@@ -203,8 +202,6 @@ class System:
         """Why it may show an anomaly of that kind under the options of this test; empty if it must not.
 
         Args:
-            spec: the test.
-            kind: of the anomaly.
             settings: those of the servers (``RunningSystem.settings``); None if they are not known.
         """
         return ""
@@ -288,7 +285,6 @@ class Choices:
     True
 
     Args:
-        random: the streams.
         inherited: settings of an earlier run.  Most of them are kept where they are still possible.
     """
 

@@ -44,7 +44,6 @@ class FaultPackage(msgspec.Struct, frozen=True, kw_only=True):
     Attributes:
         name: as in ``--nemesis NAME``.
         faults: the kinds that it injects; each must be proven effective at least once.
-        nemesis: carries out the operations.
         generator: yields nemesis operations at its own pace, for ever.
         final_generator: heals all faults that may still be in force.
         legend: the ``f`` of a start -> how the report calls it.

@@ -453,7 +453,6 @@ class RunInfo(msgspec.Struct, frozen=True, kw_only=True):
     """The run for which a testbed is opened.
 
     Attributes:
-        spec: the test.
         directory: the run directory, which holds logs and data.  None: keep nothing.
         label: unique label of this run, on everything that is created for it.
         random: the run's seed; substrates draw from ``random.child("substrate")``.

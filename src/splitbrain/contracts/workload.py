@@ -174,10 +174,6 @@ class Locks(Protocol):
         """End the session."""
 
 
-OpenLocks = Callable[[str], Awaitable[Locks]]
-"""Opens a session bound (by preference) to the named node."""
-
-
 class Queues(Protocol):
     """The vocabulary ``queue``: one session of one client with a system of message queues.
 
@@ -202,10 +198,6 @@ class Queues(Protocol):
 
     async def close(self) -> None:
         """End the session."""
-
-
-OpenQueues = Callable[[str], Awaitable[Queues]]
-"""Opens a session bound (by preference) to the named node."""
 
 
 class Taken(Undetermined):
@@ -255,7 +247,6 @@ class Workload(msgspec.Struct, frozen=True, kw_only=True):
             generator continues until each worker has had a success, and then this one runs to its end;
             its ``update`` receives all client events from the start.
         client: makes the client from a session opener of the vocabulary.
-        checkers: by name.
         functions: the ``f`` of client operations; each must succeed at least once.
         answers: codes of ``Definite`` that are regular answers, not refusals.
         stale: it has reads of older versions, which any replica may serve under ``read-from=stale``.

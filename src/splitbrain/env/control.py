@@ -61,11 +61,7 @@ _response_decoder = msgspec.json.Decoder(_Response)
 
 
 def check_path(path: str) -> None:
-    """Refuse a path that is too long for a Unix socket, and suggest a solution.
-
-    Raises:
-        ValueError: it is too long.
-    """
+    """Reject (ValueError) a path that is too long for a Unix socket, and suggest a solution."""
     length = len(path.encode())
     if length > MAX_PATH_BYTES:
         raise ValueError(
@@ -293,7 +289,6 @@ class Verbs:
 
     Args:
         env: the node's environment, with its shell attached.
-        links: carries the node's messages.
     """
 
     def __init__(self, env: RealEnv, links: Links) -> None:

@@ -22,12 +22,7 @@ from splitbrain.env import Disk, DiskDone
 
 
 class MeteredDisk:
-    """See :class:`splitbrain.env.Disk`.
-
-    Args:
-        disk: does the work.
-        now_ns: the node's monotonic clock.
-    """
+    """Wraps a :class:`splitbrain.env.Disk`, and times its syncs by the node's monotonic clock."""
 
     def __init__(self, disk: Disk, now_ns: Callable[[], int]) -> None:
         self._disk = disk

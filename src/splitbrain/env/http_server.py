@@ -23,7 +23,6 @@ def uvicorn_config(application: Any, *, grace_s: int) -> uvicorn.Config:
     """The configuration of a server that logs nothing, and sends no header with its name.
 
     Args:
-        application: the ASGI application.
         grace_s: how long open requests may take when the server stops.
     """
     return uvicorn.Config(

@@ -30,7 +30,7 @@ has noticed anything.
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Collection, Hashable, Mapping, Sequence
+from collections.abc import Callable, Hashable, Mapping
 from types import ModuleType
 from typing import Any, NamedTuple, TypeAlias, TypeVar
 
@@ -147,13 +147,6 @@ def gathered(*modules: ModuleType) -> Mapping[str, Place]:
     by_name = {place.name: place for place in places}
     assert len(by_name) == len(places), "two places have the same name"
     return by_name
-
-
-def unreached(places: Mapping[str, Place], reached: Collection[str]) -> Sequence[Place]:
-    """The places that are not among ``reached``, without those that are prevented."""
-    return [
-        place for name, place in places.items() if name not in reached and not place.prevented
-    ]
 
 
 def watched() -> Visits | None:

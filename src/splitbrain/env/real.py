@@ -108,9 +108,8 @@ class RealClock:
             timer.handle = self._loop.call_later(delay_ns / 1e9, self._fire, timer)
 
     def _fire(self, timer: _Timer) -> None:
-        if (
-            self.monotonic_ns() < timer.when_ns
-        ):  # the loop's clock is a float, and a little early
+        # The loop's clock is a float, and a little early.
+        if self.monotonic_ns() < timer.when_ns:
             self._arm(timer)
             return
         self._timers.discard(timer)
@@ -157,7 +156,6 @@ class RealEnv:
     """Implements :class:`splitbrain.env.Env`.  It must be made inside a running event loop.
 
     Args:
-        node: this node's name.
         peers: names of all nodes, in one fixed order.
         data_dir: directory of the node's files; created if it is missing.
         seed: for the node's random streams, which differ after each restart.
@@ -178,13 +176,13 @@ class RealEnv:
         power: bool = False,
         events: str = "",
     ) -> None:
-        loop = asyncio.get_running_loop()
+        self._loop = asyncio.get_running_loop()
         self.node = node
         self.peers = peers
-        self.real_clock = RealClock(loop, self.guard)
+        self.real_clock = RealClock(self._loop, self.guard)
         self.clock: Clock = self.real_clock
         self.random = Random(seed).child("node", node, time.monotonic_ns())
-        self.real_disk = RealDisk(data_dir, self._deliver(loop), power=power)
+        self.real_disk = RealDisk(data_dir, self._deliver, power=power)
         self.metered_disk = MeteredDisk(self.real_disk, self.clock.monotonic_ns)
         self.disk: Disk = self.metered_disk
         self.transport: Transport = _NullTransport()
@@ -214,9 +212,7 @@ class RealEnv:
         if self._events is None:
             return
         header = {"base_monotonic_ns": time.monotonic_ns(), "node": self.node, "kind": kind}
-        with contextlib.suppress(
-            OSError
-        ):  # a full disk must not end a node that writes an event
+        with contextlib.suppress(OSError):  # a full disk must not end the node here
             os.write(self._events, msgspec.json.encode(header | fields) + b"\n")
 
     def log(self, line: str) -> None:
@@ -230,12 +226,9 @@ class RealEnv:
             os.close(self._events)
             self._events = None
 
-    def _deliver(self, loop: asyncio.AbstractEventLoop) -> Callable[[Callable[[], None]], None]:
-        def deliver(callback: Callable[[], None]) -> None:
-            with contextlib.suppress(RuntimeError):  # the loop has ended, and the node with it
-                loop.call_soon_threadsafe(self.guard, callback)
-
-        return deliver
+    def _deliver(self, callback: Callable[[], None]) -> None:
+        with contextlib.suppress(RuntimeError):  # the loop has ended, and the node with it
+            self._loop.call_soon_threadsafe(self.guard, callback)
 
 
 def _time_of_day() -> str:

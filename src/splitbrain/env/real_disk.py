@@ -58,18 +58,15 @@ class DiskCounts(msgspec.Struct, frozen=True, kw_only=True):
     errors: int
 
 
-class _Request:
+class _Request(msgspec.Struct, eq=False):
     """One request to the worker: an action on a file, and the data to write."""
 
-    __slots__ = ("action", "data", "done", "error", "is_performed", "name")
-
-    def __init__(self, action: str, name: str, data: bytes, done: DiskDone | None) -> None:
-        self.action = action
-        self.name = name
-        self.data = data
-        self.done = done
-        self.error: Exception | None = None
-        self.is_performed = False
+    action: str
+    name: str
+    data: bytes
+    done: DiskDone | None
+    error: Exception | None = None
+    is_performed: bool = False
 
 
 class RealDisk:
@@ -222,7 +219,6 @@ class RealDisk:
             return {"file": name, "kept": kept, "lost": len(pending[name]) - kept}
 
     def counts(self) -> DiskCounts:
-        """The counters since the disk was opened."""
         return DiskCounts(
             appends=self._appends,
             bytes=self._bytes,

@@ -113,8 +113,7 @@ class SkewedClock:
 
         Args:
             base_ns: the base clock now.
-            delta_ns: the change; may be negative.
-            period_ns: length of a period.
+            delta_ns: may be negative.
             until_ns: base time at which it ends; None: at :meth:`reset`.  A second strobe replaces
                 the first.
 

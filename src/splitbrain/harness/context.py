@@ -83,7 +83,6 @@ class Context(msgspec.Struct, frozen=True, eq=False):
         processes: the process of each thread, at index thread + 1.
         mask: the threads of this context.
         free_mask: the threads of this context that have no operation in flight.
-        random: the generator's random stream.
     """
 
     time_ns: int

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from splitbrain.contracts.testbed import Node, NodeCrash, Testbed
@@ -79,10 +79,12 @@ async def heal_and_restart(
         errors, because a node that is only slow to come up has not crashed.
     """
     crashes, errors = [], []
-    await _with_timeout(testbed.net.heal(None))
+    async with asyncio.timeout(_STEP_TIMEOUT_S):
+        await testbed.net.heal(None)
     for node in testbed.nodes.values():
         try:
-            await _with_timeout(_revive(node))
+            async with asyncio.timeout(_STEP_TIMEOUT_S):
+                await _revive(node)
         except NodeFailed as exc:
             reason = str(exc).splitlines()[0]
             if node.state().status == "exited":
@@ -107,8 +109,3 @@ async def _revive(node: Node) -> None:
         await node.resume()
     elif status in ("killed", "exited"):
         await node.restart()
-
-
-async def _with_timeout(step: Awaitable[None]) -> None:
-    async with asyncio.timeout(_STEP_TIMEOUT_S):
-        await step

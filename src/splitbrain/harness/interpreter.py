@@ -25,14 +25,13 @@ from typing import Any, Final
 
 import msgspec
 
-from splitbrain.contracts.generator import PENDING, Emit, Generator
+from splitbrain.contracts.generator import PENDING, PSEUDO, Emit, Generator
 from splitbrain.env.random import Stream
 from splitbrain.errors import HarnessError, SplitbrainError
 from splitbrain.harness.context import Context
 from splitbrain.harness.validate import check_offer, generator_error
 from splitbrain.history.op import NEMESIS, Op
 
-_PSEUDO = frozenset({"sleep", "log"})
 _MILLISECOND = 1_000_000
 _POLL_DELAY_MAX_NS = 16 * _MILLISECOND
 
@@ -153,7 +152,7 @@ class Interpreter:
         invocation = self._in_flight.pop(thread, None)
         if invocation is None:
             raise HarnessError(f"thread {thread} completed {op.f!r} but had nothing in flight")
-        if invocation.f in _PSEUDO:
+        if invocation.f in PSEUDO:
             event = op
         else:
             kind = op.type if thread >= 0 else "info"
@@ -165,7 +164,7 @@ class Interpreter:
             self.count += 1
         self._free_mask |= 1 << (thread + 1)
         self._update_generator(event)
-        if event.type == "info" and thread != NEMESIS and invocation.f not in _PSEUDO:
+        if event.type == "info" and thread != NEMESIS and invocation.f not in PSEUDO:
             self._processes = self._context().with_new_process(thread).processes
         return event
 
@@ -213,7 +212,7 @@ class Interpreter:
         op = offer.op
         process = op.process
         thread = process if process < 0 else process % self._concurrency
-        is_pseudo = op.f in _PSEUDO
+        is_pseudo = op.f in PSEUDO
         if not is_pseudo:
             node = op.node
             if node is None and thread >= 0 and self._nodes:

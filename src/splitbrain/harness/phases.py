@@ -77,20 +77,18 @@ class Campaign(msgspec.Struct, frozen=True, kw_only=True):
             and faults.op.time_ns < self.end_ns
             and not (isinstance(work, Emit) and work.op.time_ns < faults.op.time_ns)
         ):
-            return Emit(
-                faults.op,
-                self._copy_with(
-                    self.work, faults.next, self.final_generator, self.unserved_mask
-                ),
+            after = self._copy_with(
+                self.work, faults.next, self.final_generator, self.unserved_mask
             )
+            return Emit(faults.op, after)
         if not isinstance(work, Emit):
             return PENDING
         if work.op.time_ns >= self.end_ns:
             return None
-        return Emit(
-            work.op,
-            self._copy_with(work.next, self.faults, self.final_generator, self.unserved_mask),
+        after = self._copy_with(
+            work.next, self.faults, self.final_generator, self.unserved_mask
         )
+        return Emit(work.op, after)
 
     def _copy_with(
         self, work: Generator, faults: Generator, final_generator: Generator, unserved_mask: int
@@ -205,7 +203,6 @@ def catch_up_rounds(
     Args:
         ledger: has followed the history so far.
         workers: the node of each worker that may be used.
-        now_ns: returns the time of the test.
     """
     catch_up_ns = ledger.durability.catch_up_s * 1e9
     end_ns = now_ns() + catch_up_ns + _PROGRESS_LIMIT_S * 1e9

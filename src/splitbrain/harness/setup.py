@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any
 
 from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.contracts.system import RunningSystem, fault_model_of, longest_op_timeout_s
@@ -18,10 +18,9 @@ from splitbrain.harness.heal import heal_and_restart
 from splitbrain.harness.workers import ClientWorker, NemesisWorker, OnFinished, Worker, one_line
 from splitbrain.history.op import NEMESIS, Op
 
-T = TypeVar("T")
-
 _NEMESIS_TIMEOUT_S = 120.0
 _STEP_TIMEOUT_S = 15.0
+_POLL_INTERVAL_S = 0.25
 
 
 class Interrupted(Exception):
@@ -107,14 +106,12 @@ class Setup:
         self.run = run
         self._recorder = recorder
         spec = test.spec
-        election_s = test.system.election_timeout_s(spec)
+        self._election_s = test.system.election_timeout_s(spec)
         op_timeout_s = longest_op_timeout_s(test.system, spec)
         self.op_limit_ns = round((3.0 * op_timeout_s + 5.0 + test.workload.wait_s) * 1e9)
         self.nemesis_limit_ns = round(_NEMESIS_TIMEOUT_S * 1e9)
         self.recovery_s = RunOptions.of(spec).recovery_seconds
-        self._election_s = election_s
-        self._testbed_open = self._system_started = False
-        self._nemesis_ready = False
+        self._testbed_open = self._system_started = self._nemesis_ready = False
         self._clients: list[ClientWorker] = []
         self._leader_watcher: asyncio.Task[None] | None = None
 
@@ -151,21 +148,14 @@ class Setup:
         versions = None if query is None else await self._try_step("server versions", query)
         names = dict.fromkeys(" ".join(str(text).split()) for text in versions or () if text)
         text = ", ".join(names) or f"{self.test.spec.system} (version unknown)"
-        time_ns = self.testbed.time_ns()
-        self._recorder.event({"time_ns": time_ns, "node": None, "kind": "server", "text": text})
+        self._record("server", text=text)
 
     async def _record_settings(self) -> None:
         """Record the servers' own settings, for the explanation of a verdict."""
-        read_settings = getattr(self.running, "settings", None)
-        values = (
-            None
-            if read_settings is None
-            else await self._try_step("asking for settings", read_settings)
-        )
+        query = getattr(self.running, "settings", None)
+        values = None if query is None else await self._try_step("asking for settings", query)
         if values is not None:
-            time_ns = self.testbed.time_ns()
-            event = {"time_ns": time_ns, "node": None, "kind": "settings", "values": values}
-            self._recorder.event(event)
+            self._record("settings", values=values)
 
     def _not_ready_error(self, ready_s: float) -> CannotError:
         for crash in self.testbed.crashes():
@@ -266,10 +256,11 @@ class Setup:
 
     def record_message(self, text: str) -> None:
         """Record a message of the harness itself among the nodes' events."""
+        self._record("harness", text=text)
+
+    def _record(self, kind: str, **fields: Any) -> None:
         time_ns = self.testbed.time_ns()
-        self._recorder.event(
-            {"time_ns": time_ns, "node": None, "kind": "harness", "text": text}
-        )
+        self._recorder.event({"time_ns": time_ns, "node": None, "kind": kind, **fields})
 
     async def read_log_tail(self, node: str) -> list[str]:
         """The last lines of a node's log; empty if it cannot be read."""
@@ -304,9 +295,9 @@ class Setup:
 
     async def close_clients(self) -> None:
         """Call ``teardown`` on the first open client, and close all."""
-        first = next((worker for worker in self._clients if worker.client is not None), None)
-        if first is not None and first.client is not None:
-            await self._try_step("teardown of the client", first.client.teardown)
+        clients = [worker.client for worker in self._clients if worker.client is not None]
+        if clients:
+            await self._try_step("teardown of the client", clients[0].teardown)
         for worker in self._clients:
             await worker.close()
 
@@ -341,7 +332,7 @@ async def _end_task(task: asyncio.Task[None]) -> None:
         task.result()
 
 
-async def _until_stop(step: Awaitable[T], stop: asyncio.Event | None) -> None:
+async def _until_stop(step: Awaitable[None], stop: asyncio.Event | None) -> None:
     if stop is None:
         await step
         return
@@ -355,9 +346,6 @@ async def _until_stop(step: Awaitable[T], stop: asyncio.Event | None) -> None:
     finally:
         for task in (work, stop_request):
             task.cancel()
-
-
-_POLL_INTERVAL_S: Final = 0.25
 
 
 async def watch_leaders(

@@ -47,13 +47,11 @@ def check_offer(offer: Any, generator: Any, ctx: Context) -> None:
     if offer is None or offer is PENDING:
         return
     if not isinstance(offer, Emit) or not isinstance(offer.op, Op):
-        offer_text = (
-            short_repr(offer)
-            if not isinstance(offer, Emit)
-            else f"Emit of {short_repr(offer.op)}"
+        text = (
+            f"Emit of {short_repr(offer.op)}" if isinstance(offer, Emit) else short_repr(offer)
         )
         raise HarnessError(
-            f"{_generator_text(generator)} gave {offer_text}; it must give Emit(op, next), "
+            f"{_generator_text(generator)} gave {text}; it must give Emit(op, next), "
             "PENDING or None, and op must be an Op"
         )
     if hasattr(offer.next, "op") and hasattr(offer.next, "update"):
@@ -136,12 +134,10 @@ def _generator_text(generator: Any) -> str:
     )
     if not plugin_names:
         return f"generator {short_repr(generator)}"
-    outer_text = (
-        ""
-        if whose(generator) in plugin_names
-        else f" inside {short_repr(generator, _OUTER_LENGTH_MAX)}"
-    )
-    return f"generator {', '.join(plugin_names)}{outer_text}"
+    text = f"generator {', '.join(plugin_names)}"
+    if whose(generator) in plugin_names:
+        return text
+    return f"{text} inside {short_repr(generator, _OUTER_LENGTH_MAX)}"
 
 
 def _nested_names(value: Any, depth: int) -> Iterator[str]:
@@ -297,12 +293,9 @@ def proof_problems(proof: Any) -> list[str]:
         msgspec.convert(builtins, Proof)
     except (msgspec.ValidationError, TypeError, ValueError) as exc:
         return [f"proof {short_repr(proof)}: {exc}"]
-    unknown_fields = sorted(set(builtins) - set(Proof.__struct_fields__))
-    return (
-        [f"proof {short_repr(proof)}: unknown field {unknown_fields[0]!r}"]
-        if unknown_fields
-        else []
-    )
+    if unknown_fields := set(builtins) - set(Proof.__struct_fields__):
+        return [f"proof {short_repr(proof)}: unknown field {min(unknown_fields)!r}"]
+    return []
 
 
 # --- messages -------------------------------------------------------------------------------------
@@ -434,23 +427,15 @@ class MistakeDetector:
             self._unserved_functions.discard(op.f)
 
     def _reason_to_end(self, op: Op, streak: _FailureStreak, mistake: str) -> str | None:
-        if op.process == NEMESIS:
-            is_hopeless = (
-                streak.calls >= _PERMANENT_FAULTS
-                and _PERMANENT_MISTAKE.match(mistake) is not None
-            )
-        else:
+        calls_needed = _PERMANENT_FAULTS if op.process == NEMESIS else _PERMANENT_CALLS
+        is_hopeless = streak.calls >= calls_needed and bool(_PERMANENT_MISTAKE.match(mistake))
+        if not is_hopeless and op.process != NEMESIS:
             is_driver_error = "." in streak.location.rpartition(":")[2]
             is_lasting = is_driver_error or op.time_ns - streak.since_ns >= _STARTUP_GRACE_NS
-            is_frequent = streak.used_key_calls >= _USED_KEY_CALLS
-            is_frequent = is_frequent or (
+            is_frequent = streak.used_key_calls >= _USED_KEY_CALLS or (
                 not self._used_keys and streak.calls >= _CALLS_WITHOUT_SUCCESS
             )
-            has_permanent_mistake = (
-                streak.calls >= _PERMANENT_CALLS
-                and _PERMANENT_MISTAKE.match(mistake) is not None
-            )
-            is_hopeless = has_permanent_mistake or (is_frequent and is_lasting)
+            is_hopeless = is_frequent and is_lasting
         if not is_hopeless:
             return None
         return f"{mistake}; each of {streak.calls} calls of {op.f} ended so, and none succeeded"

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from typing import Any
 
 import msgspec
@@ -35,6 +36,7 @@ OnFailure = Callable[[BaseException], None]
 NEVER_NS = 1 << 62
 _CLOSE_TIMEOUT_S = 5.0
 _REOPEN_PAUSE_S = 0.1
+_MISMATCH = "cas-mismatch"
 
 
 def one_line(exc: BaseException) -> str:
@@ -48,9 +50,6 @@ def one_line(exc: BaseException) -> str:
         return text
     name = type(exc).__name__
     return f"{name}: {text}" if text else name
-
-
-_MISMATCH = "cas-mismatch"
 
 
 def _observation_ext(code: str, observed: object) -> dict[str, Any]:
@@ -221,11 +220,9 @@ class ClientWorker(Worker):
         client, self.client = self.client, None
         if client is None:
             return
-        try:
+        with suppress(Exception):  # it is of no further use, open or closed
             async with asyncio.timeout(_CLOSE_TIMEOUT_S):
                 await client.close()
-        except Exception:  # noqa: BLE001, S110 - it is of no further use, open or closed
-            pass
 
     async def _invoke(self, op: Op) -> Op:
         client = self.client
@@ -244,12 +241,8 @@ class ClientWorker(Worker):
         except Undecodable as exc:
             return _completion(op, "fail", " ".join(str(exc).split()), exc.ext)
         except Definite as exc:
-            return _completion(
-                op,
-                "fail",
-                " ".join(str(exc).split()),
-                {**_observation_ext(exc.code, exc.observed), **mistake_ext(exc)},
-            )
+            ext = {**_observation_ext(exc.code, exc.observed), **mistake_ext(exc)}
+            return _completion(op, "fail", " ".join(str(exc).split()), ext)
 
     async def _after_info(self) -> None:
         await self.close()

@@ -38,6 +38,7 @@ from splitbrain.nemesis.targets import SystemFaults, ask_all, resolve_roles
 T = TypeVar("T")
 
 _DEFAULT_ROLES = ("leader", "leader", "one", "minority", "minority", "majority", "all")
+_CAUSE_OF_STATUS = {"killed": "kill", "paused": "pause", "exited": "node-crash", "new": "kill"}
 
 
 class FaultInjector:
@@ -176,10 +177,8 @@ class FaultInjector:
 
     def entry(self, injection: Injection) -> Entry | None:
         """The record of an active fault, if it has ``start_data``."""
-        entries = self.ledger.active_entries(self.name, id=injection.id)
-        return next(
-            (entry for entry in reversed(entries) if entry.start_data is not None), None
-        )
+        entries = reversed(self.ledger.active_entries(self.name, id=injection.id))
+        return next((entry for entry in entries if entry.start_data is not None), None)
 
     async def undo(self, injection: Injection) -> None:
         """End the fault, and call its recorded ``undo`` function."""
@@ -249,10 +248,7 @@ def down(world: World, node: str, ledger: Ledger | None = None) -> str | None:
 
     ``node-crash`` if the node exited by itself, unless a disk fault made it exit.
     """
-    status = world.testbed.node(node).state().status
-    cause = {"killed": "kill", "paused": "pause", "exited": "node-crash", "new": "kill"}.get(
-        status
-    )
+    cause = _CAUSE_OF_STATUS.get(world.testbed.node(node).state().status)
     if cause == "kill" and ledger is not None:
         return ledger.disturbance((node,), HOLDS & ~Harm.PAUSED) or cause
     if cause == "node-crash" and ledger is not None:
@@ -269,20 +265,24 @@ async def gather_in_order(calls: Sequence[Awaitable[Any]]) -> list[Any]:
     return list(results)
 
 
+# --- checks of what injectors return --------------------------------------------------------------
+# Their errors name the plugin's class and file.  Without them a wrong result would fail much later: in
+# the schedule, in the history, or in a report without faults.
+
+
 def checked_draw(injector: FaultInjector, stream: Stream) -> Injection:
     """The result of ``draw``; raises HarnessError if it cannot become an operation."""
-    injection: Any = injector.draw(stream)
+    injection: object = injector.draw(stream)
     if not isinstance(injection, Injection):
-        problems = [f"an Injection should be returned, was {short_repr(injection)}"]
-    else:
-        problems = list(value_problems(injection.targets, injection.parameters))
-        if injection.fault not in injector.faults:
-            names = ", ".join(sorted(injector.faults))
-            problems.append(f"fault should be one of {names}, was {injection.fault!r}")
+        problem = f"an Injection should be returned, was {short_repr(injection)}"
+        raise _contract_error(injector, "draw", [problem])
+    problems = list(value_problems(injection.targets, injection.parameters))
+    if injection.fault not in injector.faults:
+        names = ", ".join(sorted(injector.faults))
+        problems.append(f"fault should be one of {names}, was {injection.fault!r}")
     if problems:
         raise _contract_error(injector, "draw", problems)
-    checked: Injection = injection
-    return checked
+    return injection
 
 
 async def checked_call(
@@ -296,9 +296,8 @@ async def checked_call(
         *proofs_problems(proofs),
     ]
     if problems:
-        raise _contract_error(
-            injector, method, [*problems, f"the operation has the id {injection.id}"]
-        )
+        problems.append(f"the operation has the id {injection.id}")
+        raise _contract_error(injector, method, problems)
     return proofs
 
 

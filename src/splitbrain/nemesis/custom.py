@@ -117,16 +117,14 @@ class FunctionFault(FaultInjector):
         first_checks = await gather_in_order(
             [self._check_before(name, injection.id) for name in names]
         )
-        proof_by_node: dict[str, Proof] = {
-            name: proof
-            for name, (_, proof) in zip(names, first_checks, strict=True)
-            if proof is not None
-        }
-        unheld_nodes = [
-            name for name, (free, _) in zip(names, first_checks, strict=True) if free
-        ]
-        for name in unheld_nodes:
-            self._harmed.setdefault(name, False)
+        proof_by_node: dict[str, Proof] = {}
+        unheld_nodes = []
+        for name, (is_free, proof) in zip(names, first_checks, strict=True):
+            if proof is not None:
+                proof_by_node[name] = proof
+            if is_free:
+                unheld_nodes.append(name)
+                self._harmed.setdefault(name, False)
         harmed_nodes = [name for name in names if name in self._harmed]
         self.record(injection, nodes=harmed_nodes)
         await gather_in_order([self._call("hurt", name) for name in unheld_nodes])
@@ -220,10 +218,9 @@ class FunctionFault(FaultInjector):
 
     def _other_application(self, node: str, id_: str) -> str | None:
         """The id of another application of this fault that affects the node, or None."""
-        active_entries = self.ledger.active_entries(self.name)
+        entries = self.ledger.active_entries(self.name)
         return next(
-            (entry.id for entry in active_entries if node in entry.nodes and entry.id != id_),
-            None,
+            (each.id for each in entries if node in each.nodes and each.id != id_), None
         )
 
     async def _observe(self, node: str) -> tuple[bool | None, str]:

@@ -51,7 +51,6 @@ class Entry(msgspec.Struct, kw_only=True, eq=False):
     """One fault: what it affects, and when it started and ended, counted in events of the ledger.
 
     Attributes:
-        nodes: affected nodes.
         links: affected links; if there are any, ``nodes`` is ignored.
         end_event: None while it is active.
         undo: heals it; None: there is nothing to heal.

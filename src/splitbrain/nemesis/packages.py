@@ -5,15 +5,14 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from typing import Any, Literal
 
 import msgspec
 
 from splitbrain.checkers.bands import ONE_SHOT
 from splitbrain.contracts.fault import Injection, Proof
-from splitbrain.contracts.generator import PENDING, Context, Emit, Generator, Pending
 from splitbrain.contracts.test import FaultPackage, World
 from splitbrain.errors import HarnessError
+from splitbrain.harness.generator.lift import One
 from splitbrain.harness.heal import HEAL_ALL, heal_and_restart
 from splitbrain.harness.phases import scheduled_id
 from splitbrain.history.op import NEMESIS, Op
@@ -27,12 +26,15 @@ from splitbrain.nemesis.base import (
 from splitbrain.nemesis.moments import WaitingFaults, missed
 from splitbrain.nemesis.rotation import (
     MomentOptions,
-    NoOperations,
     Overrides,
     RotationOptions,
     random_schedule,
 )
 from splitbrain.nemesis.targets import follow_leader
+
+_WITHIN_T = 4.0
+"""How many election timeouts a random fault waits for its moment at most.  Most states are reached
+during an election after the last fault, or not at all."""
 
 
 class FaultNemesis:
@@ -48,17 +50,9 @@ class FaultNemesis:
         self._world = context.world
         self._context = context
         self._injectors = {name: context.instance(each) for name, each in injectors.items()}
-        self.functions = frozenset(
-            {
-                *(f"start-{name}" for name in injectors),
-                *(
-                    f"stop-{name}"
-                    for name, each in self._injectors.items()
-                    if not each.one_shot
-                ),
-                HEAL_ALL,
-            }
-        )
+        starts = [f"start-{name}" for name in injectors]
+        stops = [f"stop-{name}" for name, each in self._injectors.items() if not each.one_shot]
+        self.functions = frozenset({*starts, *stops, HEAL_ALL})
         self._follows_leader = RotationOptions.of(context.world.spec).follow_leader
         self._waiting_faults = WaitingFaults(context.world)
         self._missed_faults: set[tuple[str, str]] = set()
@@ -93,9 +87,8 @@ class FaultNemesis:
             injection = self._started.pop(key, injection)
             proofs = await checked_call(injector, "stop", injection)
         completion = completion_of(op, injection, proofs)
-        if (
-            injector.one_shot and injection.fault not in ONE_SHOT
-        ):  # readers know those by their names
+        # Readers recognize the faults of ONE_SHOT by their names.
+        if injector.one_shot and injection.fault not in ONE_SHOT:
             completion.value["over"] = True
         return completion
 
@@ -168,28 +161,6 @@ def completion_of(op: Op, injection: Injection, proofs: Sequence[Proof]) -> Op:
     return Op(process=op.process, type="info", f=op.f, key=None, value=value)
 
 
-_WITHIN_T = 4.0
-"""How many election timeouts a random fault waits for its moment at most.  Most states are reached
-during an election after the last fault, or not at all."""
-
-
-class HealAll(msgspec.Struct, frozen=True):
-    """One operation: heal everything."""
-
-    def op(
-        self, test: Mapping[str, Any], ctx: Context
-    ) -> Emit | Literal[Pending.PENDING] | None:
-        """``heal-all`` as soon as the nemesis is free."""
-        if ctx.some_free_process() is None:
-            return PENDING
-        op = Op(time_ns=ctx.time_ns, process=NEMESIS, type="invoke", f=HEAL_ALL)
-        return Emit(op, NoOperations())
-
-    def update(self, test: Mapping[str, Any], ctx: Context, event: Op) -> Generator:
-        """Ignore the event."""
-        return self
-
-
 def fault_packages(
     world: World,
     faults: FaultSet,
@@ -230,7 +201,7 @@ def fault_packages(
         faults=world.faults & {kind for each in nemeses.values() for kind in each.kinds},
         nemesis=nemesis,
         generator=schedule,
-        final_generator=HealAll(),
+        final_generator=One(HEAL_ALL, process=NEMESIS),
         legend={name: each.legend for name, each in injectors.items() if each.legend},
         waits=runs_concurrently,
     )

@@ -31,11 +31,13 @@ from collections.abc import Mapping
 from typing import Any, Literal
 
 import msgspec
+from msgspec.structs import replace
 
 from splitbrain.contracts.fault import Injection
-from splitbrain.contracts.generator import PENDING, Context, Emit, Generator, Pending
+from splitbrain.contracts.generator import PENDING, Context, Emit, Generator, Offer
 from splitbrain.contracts.option import MOST, Options, option
 from splitbrain.env.random import Random, Stream
+from splitbrain.harness.generator.lift import DONE
 from splitbrain.history.op import NEMESIS, Op
 from splitbrain.nemesis.base import FaultInjector, checked_draw
 from splitbrain.nemesis.faults.partition import PartitionOptions
@@ -167,16 +169,6 @@ class Overrides(msgspec.Struct, frozen=True, kw_only=True):
 _NO_OVERRIDES = Overrides()
 
 
-class NoOperations(msgspec.Struct, frozen=True):
-    """A generator without operations."""
-
-    def op(self, test: Mapping[str, Any], ctx: Context) -> None:
-        """Always None."""
-
-    def update(self, test: Mapping[str, Any], ctx: Context, event: Op) -> Generator:
-        return self
-
-
 class PlannedFault(msgspec.Struct, frozen=True):
     """One fault of the plan.
 
@@ -209,7 +201,6 @@ class TurnPlan:
         nemeses: the faults and groups of ``--nemesis``, by name and in that order.
         interval_ns: the interval I.
         random: the n-th fault uses its stream ``fault, n``.
-        overrides: the user's options.
     """
 
     first_round = 0
@@ -254,7 +245,7 @@ class TurnPlan:
     def _package_at(self, number: int) -> tuple[int, str]:
         """The round and the package of the fault with that number."""
         round_number, position = divmod(number, len(self.names))
-        order = self._random.stream("turn", round_number).sample(self.names, len(self.names))
+        order = self._random.stream("turn", round_number).shuffled(self.names)
         return self.first_round + round_number, order[position]
 
     def _draw_from(self, package: str, stream: Stream) -> tuple[Injection, FaultInjector]:
@@ -273,19 +264,17 @@ class TurnPlan:
             target = self._choose_in_turn(
                 "targets", overrides.targets, fault.package, round_number
             )
-            draft = msgspec.structs.replace(draft, targets=(target,))
+            draft = replace(draft, targets=(target,))
         if overrides.shapes and draft.fault == "partition" and "shape" in draft.parameters:
             shape = self._choose_in_turn(
                 "shapes", overrides.shapes, fault.package, round_number
             )
             parameters = {**draft.parameters, "shape": shape}
-            draft = msgspec.structs.replace(draft, parameters=parameters)
+            draft = replace(draft, parameters=parameters)
         quiet_ns = fault.quiet_ns if overrides.quiet_ns is None else overrides.quiet_ns
         if overrides.moment_options.share and draft.fault == "partition":
             # It is proven by counts, so the next faults need not wait for its probes.
-            draft = msgspec.structs.replace(
-                draft, parameters={**draft.parameters, "proof": False}
-            )
+            draft = replace(draft, parameters={**draft.parameters, "proof": False})
         if overrides.moment_options.share and fault.may_wait:
             stream = self._random.stream("moment", fault.package, round_number)
             draft = self._with_moment(draft, injector, stream)
@@ -296,10 +285,8 @@ class TurnPlan:
             ):
                 # The node is back before the others have reacted.
                 lasts_ns = int(self._interval_ns * stream.uniform(0.0, 0.05))
-                fault = msgspec.structs.replace(fault, duration_ns=lasts_ns)
-        return msgspec.structs.replace(
-            fault, draft=draft, quiet_ns=quiet_ns, one_shot=injector.one_shot
-        )
+                fault = replace(fault, duration_ns=lasts_ns)
+        return replace(fault, draft=draft, quiet_ns=quiet_ns, one_shot=injector.one_shot)
 
     def _with_moment(
         self, draft: Injection, injector: FaultInjector, stream: Stream
@@ -309,19 +296,15 @@ class TurnPlan:
         If there are many moments, a frequent one mostly comes first; with few, a rare one has a chance.
         No fault waits for moments that it causes itself, unless it prefers them.
         """
-        will_wait, may_hit_all = (
-            stream.random() < self._overrides.moment_options.share,
-            stream.random() < _ALL_TARGETS_PROBABILITY,
-        )
+        waiting = self._overrides.moment_options
+        will_wait = stream.random() < waiting.share
+        may_hit_all = stream.random() < _ALL_TARGETS_PROBABILITY
         if not injector.is_instant or not will_wait:
             return draft
-        possible_moments = self._overrides.moment_options.moments
-        moments = tuple(
-            name for name in possible_moments if name not in injector.caused_moments
-        )
-        preferred_moments = tuple(
-            name for name in injector.preferred_moments if name in possible_moments
-        )
+        moments = [name for name in waiting.moments if name not in injector.caused_moments]
+        preferred_moments = [
+            name for name in injector.preferred_moments if name in waiting.moments
+        ]
         if preferred_moments and stream.random() < _PREFERRED_SHARE:
             moments = preferred_moments
         if not moments:
@@ -330,23 +313,19 @@ class TurnPlan:
         parameters = {
             **draft.parameters,
             "at": sorted(stream.sample(moments, count)),
-            "within_s": round(
-                self._overrides.moment_options.within_s * stream.uniform(0.4, 1.0), 3
-            ),
+            "within_s": round(waiting.within_s * stream.uniform(0.4, 1.0), 3),
         }
         hits_all = may_hit_all and not _MULTI_NODE_ROLES.isdisjoint(draft.targets)
         hits_leader = draft.targets and stream.random() < _LEADER_PROBABILITY
         targets = draft.targets if hits_all else ("leader",) if hits_leader else ()
-        return msgspec.structs.replace(draft, targets=targets, parameters=parameters)
+        return replace(draft, targets=targets, parameters=parameters)
 
     def _choose_in_turn(
         self, stream_name: str, values: tuple[str, ...], package: str, round_number: int
     ) -> str:
         """The value for that round: every value is used once, in random order, before any repeats."""
         shuffle, position = divmod(round_number, len(values))
-        return self._random.stream(stream_name, package, shuffle).sample(values, len(values))[
-            position
-        ]
+        return self._random.stream(stream_name, package, shuffle).shuffled(values)[position]
 
 
 def _can_retarget(draft: Injection, injector: FaultInjector) -> bool:
@@ -374,7 +353,6 @@ class Rotation(msgspec.Struct, frozen=True, kw_only=True):
     """The schedule: an immutable generator of nemesis operations, forever.
 
     Attributes:
-        plan: the faults.
         count: how many faults have started; the next one is ``plan.fault(count)``.
         due_ns: when the next one starts.
         quiet_ns: the quiet time after the last one that started.
@@ -389,9 +367,7 @@ class Rotation(msgspec.Struct, frozen=True, kw_only=True):
     active: tuple[Active, ...] = ()
     max_active: int = 2
 
-    def op(
-        self, test: Mapping[str, Any], ctx: Context
-    ) -> Emit | Literal[Pending.PENDING] | None:
+    def op(self, test: Mapping[str, Any], ctx: Context) -> Offer:
         """The next start or stop, at its time."""
         if not ctx.free_mask:
             return PENDING
@@ -407,7 +383,7 @@ class Rotation(msgspec.Struct, frozen=True, kw_only=True):
         due_ns = self.due_ns
         if not ending.idle or due_ns == NEVER_NS:
             due_ns = self._due_after_stop(now_ns, in_force)
-        next_rotation = msgspec.structs.replace(self, active=tuple(remaining), due_ns=due_ns)
+        next_rotation = replace(self, active=tuple(remaining), due_ns=due_ns)
         return Emit(_op(now_ns, f"stop-{ending.fault}", value), next_rotation)
 
     def _start(self, ctx: Context) -> Emit:
@@ -430,7 +406,7 @@ class Rotation(msgspec.Struct, frozen=True, kw_only=True):
                 new_active = Active(until_ns, draft.fault, id_, True, fault.duration_ns)
             active = _by_end(*active, new_active)
         due_ns = self._due_after_start(fault, now_ns, sum(not fault.idle for fault in active))
-        next_rotation = msgspec.structs.replace(
+        next_rotation = replace(
             self, count=self.count + 1, quiet_ns=fault.quiet_ns, due_ns=due_ns, active=active
         )
         return Emit(_op(now_ns, f"start-{draft.fault}", value), next_rotation)
@@ -451,23 +427,17 @@ class Rotation(msgspec.Struct, frozen=True, kw_only=True):
         parameters = event.value.get("parameters") if isinstance(event.value, Mapping) else None
         if not parameters or "struck_ns" not in parameters:  # only completions have it
             return self
+        id_ = event.value.get("id")
         waiting_fault = next(
-            (
-                fault
-                for fault in self.active
-                if fault.idle and fault.id == event.value.get("id")
-            ),
-            None,
+            (each for each in self.active if each.idle and each.id == id_), None
         )
         if waiting_fault is None or event.f != f"start-{waiting_fault.fault}":
             return self
         was_missed = parameters["struck_ns"] is None
         until_ns = event.time_ns + (0 if was_missed else waiting_fault.duration_ns)
         other_faults = (fault for fault in self.active if fault is not waiting_fault)
-        active = _by_end(
-            *other_faults, Active(until_ns, waiting_fault.fault, waiting_fault.id, was_missed)
-        )
-        return msgspec.structs.replace(self, active=active)
+        active = _by_end(*other_faults, Active(until_ns, waiting_fault.fault, id_, was_missed))
+        return replace(self, active=active)
 
 
 def _by_end(*active: Active) -> tuple[Active, ...]:
@@ -550,16 +520,16 @@ def _adapt_targets(
         return draft
     if injector.harm & HOLDS and "all" in draft.targets:
         # Otherwise the next faults of the wave would have no target.
-        draft = msgspec.structs.replace(draft, targets=("majority",))
+        draft = replace(draft, targets=("majority",))
     if not position_in_wave or injector.first_alone:
         return draft
     if draft.fault == "partition":
         if draw < _KEEP_CUT_PROBABILITY:
             return draft
-        return msgspec.structs.replace(draft, targets=("busy",), parameters={})
+        return replace(draft, targets=("busy",), parameters={})
     if draw < _KEEP_TARGETS_PROBABILITY and not _MULTI_NODE_ROLES.isdisjoint(draft.targets):
         return draft
-    return msgspec.structs.replace(draft, targets=(role,)) if draft.targets else draft
+    return replace(draft, targets=(role,)) if draft.targets else draft
 
 
 class Waves(Rotation, frozen=True, kw_only=True):
@@ -597,9 +567,8 @@ def random_schedule(
 ) -> Generator:
     """The operations of these faults and groups from now on."""
     if not nemeses:
-        return NoOperations()
+        return DONE
     plan_type = {"waves": _WavePlan, "storm": _StormPlan}.get(kind, TurnPlan)
+    schedule_type = Rotation if plan_type is TurnPlan else Waves
     plan = plan_type(nemeses, interval_ns, random, overrides)
-    return (Rotation if plan_type is TurnPlan else Waves)(
-        plan=plan, due_ns=plan.first_ns(now_ns)
-    )
+    return schedule_type(plan=plan, due_ns=plan.first_ns(now_ns))

@@ -22,7 +22,7 @@ from collections import ChainMap, defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from functools import cached_property, partial, wraps
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Literal, TypeVar
+from typing import Any, Literal, TypeVar
 
 import msgspec
 
@@ -54,9 +54,6 @@ from splitbrain.runner.plugins import (
     table_of,
     without_options,
 )
-
-if TYPE_CHECKING:
-    pass
 
 T = TypeVar("T")
 
@@ -161,11 +158,8 @@ def load(paths: Iterable[str], catalog: Catalog) -> Catalog:
     for path in paths:
         module = load_module(Path(path))
         changes: dict[str, Any] = {}
-        for table in ("workloads", "systems", "substrates", "models", "options", "nemeses"):
+        for table in ("workloads", "systems", "substrates", "models", "options"):
             entries = table_of(module, path, table.upper())
-            if table == "nemeses":
-                catalog = with_faults(catalog, entries)
-                continue
             if table == "options":
                 entries = {
                     name: as_option(name, declared, catalog.options)
@@ -178,6 +172,7 @@ def load(paths: Iterable[str], catalog: Catalog) -> Catalog:
             own_names[table].update(entries)
             if entries:  # copying the built-in table would import all its modules
                 changes[table] = ChainMap(dict(entries), getattr(catalog, table))
+        catalog = with_faults(catalog, table_of(module, path, "NEMESES"))
         catalog = msgspec.structs.replace(catalog, loaded=(*catalog.loaded, path), **changes)
     overridden = frozenset(own_names["options"]) - FIRST
     return _hide_overridden(catalog, own_names, overridden) if overridden else catalog
@@ -264,13 +259,8 @@ def parts_of(spec: TestSpec, catalog: Catalog) -> Parts:
     return Parts(spec=spec, workload=workload, system=system, catalog=catalog)
 
 
-def further_nodes(spec: TestSpec, system: System) -> tuple[str, ...]:
-    """The nodes that the system needs besides those that serve clients; most systems need none."""
-    return tuple(system.further_nodes(spec))
-
-
 def make_workload(spec: TestSpec, catalog: Catalog) -> Workload:
-    """Make the workload of a spec."""
+    """Make the workload of a spec, with the checks that the spec requests."""
     workload: Workload = _make("workload", spec.workload, catalog.workloads, spec.load, spec)
     reserved_names = sorted(COMMON_CHECKERS & workload.checkers.keys())
     if reserved_names:

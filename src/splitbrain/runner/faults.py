@@ -86,9 +86,8 @@ def faults_of(spec: TestSpec, system: System, plugins: Mapping[str, Any]) -> Fau
     is_enough = (
         set(spec.nemesis) <= {*local.nemeses, *custom}
         and scheduled_names <= {*local.injectors, *custom_names}
-        and custom_names.isdisjoint(
-            ONE_SHOT
-        )  # checkers recognize these by name, on every system
+        # Checkers recognize one-shot faults by name, on every system.
+        and custom_names.isdisjoint(ONE_SHOT)
     )
     bundled = local if is_enough else bundled_faults()
     injectors = dict(bundled.injectors)
@@ -203,7 +202,6 @@ def refuse_impossible_words(
     """Refuse (Unsupported) a partition shape or a target that is not possible on this testbed.
 
     Args:
-        spec: of the test; its options are well-formed.
         available: the possible kinds of faults.
         missing: for each other kind, how to make it possible.
     """

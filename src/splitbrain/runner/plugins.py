@@ -185,8 +185,6 @@ class OptionFilter:
         )
 
     def _filter(self, value: Any) -> Any:
-        return (
-            without_options(value, self._hidden_options)
-            if isinstance(value, TestSpec)
-            else value
-        )
+        if isinstance(value, TestSpec):
+            return without_options(value, self._hidden_options)
+        return value

@@ -19,6 +19,7 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import System, fault_model_of
 from splitbrain.contracts.test import Test
 from splitbrain.contracts.testbed import TOPOLOGIES, Substrate
+from splitbrain.contracts.workload import Workload
 from splitbrain.errors import (
     NotInstalled,
     RequestError,
@@ -32,10 +33,9 @@ from splitbrain.nemesis.faults.clock import beyond_size
 from splitbrain.nemesis.packages import fault_packages
 from splitbrain.runner import faults as requirements
 from splitbrain.runner.catalog import Catalog, make_substrate, make_system, make_workload
-from splitbrain.runner.faults import bundled_faults, plugin_faults
+from splitbrain.runner.faults import bundled_faults, fault_name, plugin_faults
 from splitbrain.substrates.sim.knobs import SimOptions, clocks_ahead_ms
 from splitbrain.systems.program import refuse_missing_methods
-from splitbrain.workloads import reject_unused_options
 
 _NO_MOUNTS = "its disks cannot fail or lose anything; use --on local"
 
@@ -68,7 +68,7 @@ def resolve(spec: TestSpec, catalog: Catalog) -> Test:
             f"{spec.system} does not offer; choose {alternatives}"
         )
     refuse_missing_methods(system, workload)
-    reject_unused_options(spec, workload, consistency)
+    _reject_unused_options(spec, workload, consistency)
     for check in RunOptions.of(spec).check:
         if check != NO_CHECK and check not in system.checks:
             raise Unsupported(f"--check {check}: {spec.system} has no way to tell")
@@ -113,10 +113,9 @@ def _check_options(spec: TestSpec, catalog: Catalog) -> None:
         if name not in catalog.options:
             raise UnknownName("option", name, catalog.options, loaded=spec.load)
         catalog.options[name].check(name, value)
-    clocks_ahead_ms(catalog.spec_for_builtins(spec))
-    sim_only = sorted(
-        SimOptions.declarations().keys() & catalog.spec_for_builtins(spec).options.keys()
-    )
+    spec = catalog.spec_for_builtins(spec)
+    clocks_ahead_ms(spec)
+    sim_only = sorted(SimOptions.declarations().keys() & spec.options.keys())
     if sim_only and spec.substrate != "sim":
         raise Unsupported(
             f"option {sim_only[0]} on {spec.substrate}: only simulated links and clocks can be so "
@@ -174,6 +173,19 @@ def _with_level(spec: TestSpec, system: System, given: ConsistencyOptions) -> Te
     return msgspec.structs.replace(spec, level=level, timestamps=timestamps)
 
 
+def _reject_unused_options(
+    spec: TestSpec, workload: Workload, given: ConsistencyOptions
+) -> None:
+    """Raise RequestError if an option is meant for operations that the workload does not have."""
+    if given.level is not None and workload.vocabulary != "txn":
+        raise RequestError(f"--level is for transactions, and {spec.workload} has none")
+    if given.read_from == "stale" and not workload.stale:
+        raise RequestError(
+            f"option read-from=stale: {spec.workload} reads no older versions; snapshot-reads and "
+            "versioned do"
+        )
+
+
 def _workloads_for(spec: TestSpec, system: System, catalog: Catalog) -> Iterator[str]:
     """Names of workloads that the system can run."""
     for name in catalog.workloads:
@@ -207,7 +219,7 @@ def _wanted_kinds(spec: TestSpec, faults: FaultSet) -> frozenset[Fault]:
 
 def _scheduled(spec: TestSpec, faults: FaultSet) -> list[type[FaultInjector]]:
     """The injector of each scheduled start or stop."""
-    names = (fault.f.partition("-")[2] for fault in spec.schedule)
+    names = map(fault_name, spec.schedule)
     return [faults.injectors[name] for name in names if name in faults.injectors]
 
 
@@ -229,7 +241,7 @@ def _refuse_impossible(
             reason = reasons[min(kinds)]
             raise Unsupported(f"fault {name!r} is not possible on {spec.substrate}: {reason}")
     for fault in spec.schedule:
-        injector = faults.injectors.get(fault.f.partition("-")[2])
+        injector = faults.injectors.get(fault_name(fault))
         if injector is None and fault.f != "heal-all":
             start_names = [f"start-{name}" for name in faults.injectors]
             raise UnknownName("scheduled fault", fault.f, start_names, loaded=spec.load)
@@ -249,8 +261,7 @@ def abilities(
     Every refusal of a fault uses these reasons, and so does ``doctor``.
 
     Args:
-        catalog: the catalog; a kind that none of its nemeses has is never possible.
-        substrate: the substrate.
+        catalog: a kind that none of its nemeses has is never possible.
         excluded: kinds that the test itself excludes, see ``excluded_faults``, with the reasons.
         model: the system's fault model.  Kinds in it that damage data need partitions, as the damaged
             node is isolated.
@@ -299,8 +310,6 @@ def inside_model(
     A single node has no links to other nodes, so faults of links are left out.
 
     Args:
-        spec: the test.
-        catalog: the catalog.
         packages: packages and their kinds of faults; those of ``all`` if it is None.
         system: the spec's system, if it exists already.
     """

@@ -247,9 +247,7 @@ def fit_schedule(
     """The faults that the test injects, and those that it leaves out.
 
     Args:
-        schedule: as it was written.
         test: without that schedule.
-        catalog: has the faults of plug-ins.
         skip: leave out faults that are not possible here, instead of raising an error.
 
     Raises:
@@ -329,9 +327,8 @@ def _unsupported(
     """The error that names all faults, their lines, and what would make them possible."""
     reasons: dict[str, dict[str, list[int]]] = {}
     for entry, omission in left_out:
-        reasons.setdefault(omission.why, {}).setdefault(omission.lacks, []).append(
-            entry.position
-        )
+        kinds = reasons.setdefault(omission.why, {})
+        kinds.setdefault(omission.lacks, []).append(entry.position)
     parts = []
     for why, kinds in reasons.items():
         named = [
@@ -348,11 +345,8 @@ def _unsupported(
 def _position_text(schedule: Schedule, positions: list[int]) -> str:
     noun = "line" if schedule.has_lines else "fault"
     shown = ", ".join(str(position) for position in sorted(positions)[:_POSITIONS_MAX])
-    more = (
-        f" and {len(positions) - _POSITIONS_MAX} more"
-        if len(positions) > _POSITIONS_MAX
-        else ""
-    )
+    hidden_count = len(positions) - _POSITIONS_MAX
+    more = f" and {hidden_count} more" if hidden_count > 0 else ""
     return f"{noun}{'' if len(positions) == 1 else 's'} {shown}{more}"
 
 
@@ -449,7 +443,7 @@ class _Checker:
             words += fault.targets
         if name == "partition" and "cut" not in fault.parameters:
             words.append(str(fault.parameters.get("shape", "")))
-        for kind in sorted(kinds - possible_kinds):
+        if kind := min(kinds - possible_kinds, default=None):
             return kind.value, reasons[kind]
         for word in words:
             if word not in nodes and len(nodes) < MIN_NODES.get(word, 1):

@@ -166,12 +166,10 @@ def _problem(
     if operation.f not in functions:
         return str(UnknownName(f"operation of {workload.name}", operation.f, functions))
     for index, name in enumerate(("key", "value")):
-        parameter_examples = [example[index] for example in examples.get(operation.f, ())]
+        samples = [example[index] for example in examples.get(operation.f, ())]
         value = getattr(operation, name)
-        if parameter_examples and _json_type(value) not in set(
-            map(_json_type, parameter_examples)
-        ):
-            example = msgspec.json.encode(parameter_examples[0]).decode()
+        if samples and _json_type(value) not in map(_json_type, samples):
+            example = msgspec.json.encode(samples[0]).decode()
             value_text = msgspec.json.encode(value).decode()
             return f"{operation.f} takes a {name} such as {example}, not {value_text}"
     return None

@@ -10,16 +10,17 @@ from typing import Any
 
 import msgspec
 
+from splitbrain.contracts.option import words_of
 from splitbrain.contracts.settings import DEFAULTS, SETTINGS
 from splitbrain.contracts.shared_options import RunOptions
-from splitbrain.contracts.spec import TestSpec
+from splitbrain.contracts.spec import Scalar, TestSpec
 from splitbrain.contracts.system import System
 from splitbrain.errors import RequestError
 from splitbrain.nemesis.rotation import RotationOptions
-from splitbrain.runner.catalog import Catalog, further_nodes, make_system
+from splitbrain.runner.catalog import Catalog, make_system
 from splitbrain.runner.resolve import inside_model, resolve
 from splitbrain.substrates.docker.options import DockerOptions
-from splitbrain.substrates.ssh.hosts import SshOptions
+from splitbrain.substrates.ssh.hosts import SshOptions, choose_hosts, split_hosts
 from splitbrain.systems.endpoints import addresses_in
 
 
@@ -28,7 +29,6 @@ def make_spec(settings: Mapping[str, Any], catalog: Catalog) -> TestSpec:
 
     Args:
         settings: by name, as in SETTINGS; the others have their defaults.
-        catalog: of names.
 
     Raises:
         RequestError: an invalid value, or an unknown name.
@@ -73,7 +73,7 @@ def make_spec(settings: Mapping[str, Any], catalog: Catalog) -> TestSpec:
     # An unknown system is reported before its schedules are searched.
     system = make_system(spec, catalog)
     if not existing_nodes:
-        spec = msgspec.structs.replace(spec, nodes=nodes + further_nodes(spec, system))
+        spec = msgspec.structs.replace(spec, nodes=(*nodes, *system.further_nodes(spec)))
     spec = with_checks(spec, system)
     faults = faults_of(values["nemesis"])
     if "all" in faults:
@@ -125,11 +125,9 @@ def _all_faults(
         spec, options={**spec.options, **RotationOptions.named(targets="follower")}
     )
     follower_faults = inside_model(sparing_spec, catalog, system=system)
-    return (
-        (sparing_spec, follower_faults)
-        if len(follower_faults) > len(faults)
-        else (spec, faults)
-    )
+    if len(follower_faults) > len(faults):
+        return sparing_spec, follower_faults
+    return spec, faults
 
 
 def _location_options(values: Mapping[str, Any], catalog: Catalog) -> dict[str, str | bool]:
@@ -150,8 +148,6 @@ def _location_options(values: Mapping[str, Any], catalog: Catalog) -> dict[str, 
             "--node, --hosts and --yes-i-own-these-hosts go with --on ssh; leave them out"
         )
     if hosts or file:
-        from splitbrain.substrates.ssh.hosts import choose_hosts
-
         options["hosts"] = choose_hosts(hosts, file, own=is_owner)
     if not values["endpoints"]:
         return options
@@ -191,8 +187,6 @@ def _existing_nodes(options: Mapping[str, Any], values: Mapping[str, Any]) -> tu
 
         names = node_names(TestSpec(workload="", options=options))
     elif values["on"] == "ssh" and hosts is not None:
-        from splitbrain.substrates.ssh.hosts import split_hosts
-
         names = tuple(entry.name for entry in split_hosts(hosts))
     else:
         return ()
@@ -222,7 +216,7 @@ def faults_of(text: str) -> tuple[str, ...]:
     >>> faults_of("partition, kill"), faults_of("none")
     (('partition', 'kill'), ())
     """
-    names = tuple(name for name in (part.strip() for part in text.split(",")) if name)
+    names = words_of(text)
     if "none" not in names:
         return names
     if len(names) > 1:
@@ -232,7 +226,7 @@ def faults_of(text: str) -> tuple[str, ...]:
 
 def options_of(
     assignments: Sequence[str] | Mapping[str, object],
-) -> dict[str, str | int | float | bool]:
+) -> dict[str, Scalar]:
     """The values of options; text that looks like a number or a boolean is converted.
 
     >>> options_of(["keys=3", "scale=0.5", "proxies=false", "read-from=leader"])
@@ -242,7 +236,7 @@ def options_of(
     """
     if isinstance(assignments, Mapping):
         assignments = [f"{name}={value}" for name, value in assignments.items()]
-    options: dict[str, str | int | float | bool] = {}
+    options: dict[str, Scalar] = {}
     for pair in assignments:
         name, equals, value = pair.partition("=")
         if not equals or not name or not value:
@@ -251,7 +245,7 @@ def options_of(
     return options
 
 
-def _scalar(text: str) -> str | int | float | bool:
+def _scalar(text: str) -> Scalar:
     for kind in (int, float):
         try:
             return kind(text)
@@ -285,7 +279,7 @@ def rerun_command(spec: TestSpec, system: System, directory: Path) -> str:
     parts = ["splitbrain", "run", spec.workload, "--on", spec.substrate]
     if spec.system != default.system:
         parts += ["--system", spec.system]
-    added_nodes = further_nodes(spec, system)
+    added_nodes = system.further_nodes(spec)
     nodes = tuple(name for name in spec.nodes if name not in added_nodes)
     if nodes != default.nodes:
         parts += ["--nodes", str(len(nodes))]

@@ -89,7 +89,6 @@ class RandomOperations(msgspec.Struct, frozen=True, kw_only=True):
         return Emit(op, RandomOperations(draw=self.draw, unique=self.unique + 1))
 
     def update(self, test: Mapping[str, Any], ctx: Context, event: Op) -> Generator:
-        """Nothing to learn."""
         return self
 
 
@@ -129,11 +128,9 @@ class RightSum(msgspec.Struct, frozen=True):
     def after_add(self, event: Op) -> Goal:
         if event.type == "ok":
             return RightSum(self.total + event.value, self.unknown_adds)
-        return (
-            RightSum(self.total, (*self.unknown_adds, event.value))
-            if event.type == "info"
-            else self
-        )
+        if event.type == "info":
+            return RightSum(self.total, (*self.unknown_adds, event.value))
+        return self
 
     def is_reached(self, value: Any) -> bool:
         return value - self.total in Sums(self.unknown_adds)
@@ -245,9 +242,8 @@ def broadcast(spec: TestSpec) -> Workload:
 
 def g_set(spec: TestSpec) -> Workload:
     """Elements added at any node must reach every node's set."""
-    return _workload(
-        "g-set", spec, RequestFields("add", "element", "value", list), lambda _, unique: unique
-    )
+    fields = RequestFields("add", "element", "value", list)
+    return _workload("g-set", spec, fields, lambda _, unique: unique)
 
 
 def g_counter(spec: TestSpec) -> Workload:

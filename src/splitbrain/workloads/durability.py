@@ -68,10 +68,8 @@ def with_catch_up(workload: Workload, spec: TestSpec) -> Workload:
     durability = with_durability(workload, spec, Elements(), single_key("add")).durability
     if durability is None:
         return workload
-    checkers = {
-        **workload.checkers,
-        "set": WithoutLaggingNodes(workload.checkers["set"], durability),
-    }
+    set_checker = WithoutLaggingNodes(workload.checkers["set"], durability)
+    checkers = {**workload.checkers, "set": set_checker}
     return msgspec.structs.replace(workload, durability=durability, checkers=checkers)
 
 

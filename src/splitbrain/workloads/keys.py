@@ -122,16 +122,9 @@ class SlidingKeys(msgspec.Struct, frozen=True, kw_only=True):
         index = int(ctx.random.random() * hot_key_count(len(window), self.skew, ctx.random))
         entry = window[index]
         f, value = self.draw(ctx.random, self.unique)
-        op = Op(
-            time_ns=ctx.time_ns,
-            process=process,
-            type="invoke",
-            f=f,
-            key=entry.key,
-            value=value,
-        )
-        ops_left = entry.ops_left - 1
-        remaining = (_Key(entry.key, ops_left, entry.crashed),) if ops_left else ()
+        key, ops_left = entry.key, entry.ops_left - 1
+        op = Op(time_ns=ctx.time_ns, process=process, type="invoke", f=f, key=key, value=value)
+        remaining = (_Key(key, ops_left, entry.crashed),) if ops_left else ()
         window = (*window[:index], *remaining, *window[index + 1 :])
         return Emit(op, self._with(window, next_key, self.unique + 1))
 
@@ -194,7 +187,6 @@ class FinalReads(msgspec.Struct, frozen=True, kw_only=True):
 
     Attributes:
         keys: one more than the highest key so far.
-        failed_keys: keys whose read failed.
         retries: how many retries are left, so that the test also ends if the system is dead.
     """
 
@@ -257,21 +249,15 @@ class FinalReadsByAll(msgspec.Struct, frozen=True, kw_only=True):
 
     def op(self, test: Mapping[str, Any], ctx: Context) -> Offer:
         """A read of the next key by some free worker that has keys left."""
-        has_reads = any(self._next_key(thread) is not None for thread in ctx.threads)
-        if not has_reads:
+        if all(self._next_key(thread) is None for thread in ctx.threads):
             return None
         threads = [thread for thread in ctx.free_threads if self._next_key(thread) is not None]
         if not threads:
             return PENDING
         thread = threads[int(ctx.random.random() * len(threads))]
         key = self._next_key(thread)
-        op = Op(
-            time_ns=max(ctx.time_ns, self.last_ns + self.wait_ns),
-            process=ctx.process(thread),
-            type="invoke",
-            f="read",
-            key=key,
-        )
+        time_ns = max(ctx.time_ns, self.last_ns + self.wait_ns)
+        op = Op(time_ns=time_ns, process=ctx.process(thread), type="invoke", f="read", key=key)
         return Emit(op, self._advance(thread))
 
     def _next_key(self, thread: int) -> int | None:
@@ -299,11 +285,8 @@ class FinalReadsByAll(msgspec.Struct, frozen=True, kw_only=True):
         if not self.next_keys:
             if key < self.keys and event.time_ns <= self.last_ns:
                 return self
-            return msgspec.structs.replace(
-                self,
-                keys=max(self.keys, key + 1),
-                last_ns=max(self.last_ns, event.time_ns),
-            )
+            keys, last_ns = max(self.keys, key + 1), max(self.last_ns, event.time_ns)
+            return msgspec.structs.replace(self, keys=keys, last_ns=last_ns)
         if event.f != "read" or event.type not in ("fail", "info") or not self.retries:
             return self
         failed_reads = (*self.failed_reads, (ctx.thread(event.process), key))

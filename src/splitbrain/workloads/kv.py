@@ -82,12 +82,9 @@ class KvTextClient(KvClient):
     async def _do(self, session: Kv, op: Op) -> Any:
         if op.f != "append":
             return await super()._do(session, op)
+        key = str(op.key)
         await change(
-            session,
-            str(op.key),
-            lambda old: (old or "") + op.value,
-            kind=str,
-            tries=self._tries,
+            session, key, lambda old: (old or "") + op.value, kind=str, tries=self._tries
         )
         return op.value
 

@@ -26,8 +26,8 @@ from splitbrain.workloads.txn_client import (
     transactional,
     txn_options,
 )
-from splitbrain.workloads.txn_keys import DrawTxn, FinalTxns, sliding_txns
-from splitbrain.workloads.txn_micros import MicroOptions, keys_of_micros
+from splitbrain.workloads.txn_keys import DrawTxn, sliding_txns
+from splitbrain.workloads.txn_micros import MicroOptions, final_reads
 
 
 class MixOptions(MicroOptions):
@@ -59,7 +59,7 @@ def mix(spec: TestSpec) -> Workload:
 
         async def body(txn: Txn) -> Any:
             return await run_micros(
-                txn, micros, _key_name, mode=how.mode, locking=options.locking_reads
+                txn, micros, "mix-{:08d}".format, mode=how.mode, locking=options.locking_reads
             )
 
         results = await session.transact(body, how, foot)
@@ -70,19 +70,11 @@ def mix(spec: TestSpec) -> Workload:
         act,
         spec=spec,
         generator=at_older_versions(sliding_txns(_draw(options), options), fallback="txn"),
-        final_generator=FinalTxns(
-            read=lambda keys: ("txn", None, [["r", key, None] for key in keys]),
-            keys_of=keys_of_micros,
-            nodes=len(spec.nodes),
-        ),
+        final_generator=final_reads(spec),
         functions=("txn", "read-at"),
         answers={"collected"},
         stale=True,
     )
-
-
-def _key_name(key: int) -> str:
-    return f"mix-{key:08d}"
 
 
 def _draw(options: MixOptions) -> DrawTxn:

@@ -138,11 +138,8 @@ def _options(spec: TestSpec) -> SnapshotOptions:
 
 
 def _age_checkers(options: SnapshotOptions, *, bound_s: float | None) -> dict[str, Checker]:
-    return (
-        {"version-age": VersionAgeChecker(bound_s=bound_s)}
-        if options.read_from == "stale"
-        else {}
-    )
+    is_stale = options.read_from == "stale"
+    return {"version-age": VersionAgeChecker(bound_s=bound_s)} if is_stale else {}
 
 
 class _Timestamps(msgspec.Struct, frozen=True):
@@ -159,7 +156,6 @@ def at_older_versions(
     """Gives each ``read-at`` the timestamp of an ended transaction.
 
     Args:
-        generator: draws the operations.
         stay_s: how long all reads use one timestamp, the newest one at the first of them; 0: each
             chooses its own.
         fallback: the function that replaces ``read-at`` until a transaction has ended.

@@ -183,13 +183,9 @@ def txn_options(options: TxnWorkloadOptions, op: Op) -> TxnOptions:
     read_from = options.read_from
     if read_from == "stale" or (op.ext == FINAL and read_from == "eventual"):
         read_from = "leader"
+    reads_only = op.f == "read" or (op.f == "txn" and all(kind == "r" for kind, *_ in op.value))
     return TxnOptions(
-        mode=mode,
-        isolation=isolation,
-        path=path,
-        read_from=read_from,
-        reads_only=op.f == "read"
-        or (op.f == "txn" and all(kind == "r" for kind, *_ in op.value)),
+        mode=mode, isolation=isolation, path=path, read_from=read_from, reads_only=reads_only
     )
 
 
@@ -288,19 +284,12 @@ def _promised_level(options: TxnWorkloadOptions) -> str:
         return "read-committed"
     if options.txn_mode != "optimistic" and not options.locking_reads:
         return WITHOUT_LOCKS
-    return (
-        "strong-serializable"
-        if options.txn_mode == "pessimistic"
-        else "strong-snapshot-isolation"
-    )
+    is_pessimistic = options.txn_mode == "pessimistic"
+    return "strong-serializable" if is_pessimistic else "strong-snapshot-isolation"
 
 
 def require_timestamps(name: str, spec: TestSpec) -> None:
-    """Reject a system that reports no timestamps, for a workload that is checked by them.
-
-    Raises:
-        Unsupported: it reports none.
-    """
+    """Reject (Unsupported) a system without timestamps, for a workload that is checked by them."""
     if not spec.timestamps:
         raise Unsupported(
             f"{name} needs the timestamps of transactions, which {spec.system} does not report"

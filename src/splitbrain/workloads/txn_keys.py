@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final
 
 import msgspec
+from msgspec.structs import replace
 
 from splitbrain.contracts.generator import PENDING, Context, Emit, Generator, Offer
 from splitbrain.contracts.option import MOST, option
@@ -79,7 +80,6 @@ class SlidingTxns(msgspec.Struct, frozen=True, kw_only=True):
         return Emit(op, next_generator)
 
     def update(self, test: Mapping[str, Any], ctx: Context, event: Op) -> Generator:
-        """Nothing to learn."""
         return self
 
 
@@ -98,7 +98,6 @@ class FinalTxns(msgspec.Struct, frozen=True, kw_only=True):
         nodes: how many nodes to dump: worker w is bound to node w, and if there are fewer workers, they
             also dump the other nodes.
         chunk: the number of keys of one read.
-        used: the keys so far.
         has_begun: whether its own reads have begun.
         pending_reads: the keys of reads that are still to be made.
         readers: processes with a read in flight.
@@ -137,7 +136,7 @@ class FinalTxns(msgspec.Struct, frozen=True, kw_only=True):
                 value=value,
                 ext=FINAL,
             )
-            next_generator = msgspec.structs.replace(
+            next_generator = replace(
                 self, pending_reads=self.pending_reads[1:], readers=self.readers | {process}
             )
             return Emit(op, next_generator)
@@ -147,9 +146,7 @@ class FinalTxns(msgspec.Struct, frozen=True, kw_only=True):
             return None
         workers = sum(thread >= 0 for thread in ctx.threads)
         dumpable = [
-            node_number
-            for node_number in self.pending_dumps
-            if node_number % workers in ctx.free_threads
+            number for number in self.pending_dumps if number % workers in ctx.free_threads
         ]
         if not dumpable:
             return PENDING
@@ -159,12 +156,7 @@ class FinalTxns(msgspec.Struct, frozen=True, kw_only=True):
         op = Op(time_ns=ctx.time_ns, process=process, type="invoke", f="dump", node=node)
         pending_dumps = tuple(other for other in self.pending_dumps if other != node_number)
         dumped_nodes = {**self.dumped_nodes, process: node_number}
-        return Emit(
-            op,
-            msgspec.structs.replace(
-                self, pending_dumps=pending_dumps, dumped_nodes=dumped_nodes
-            ),
-        )
+        return Emit(op, replace(self, pending_dumps=pending_dumps, dumped_nodes=dumped_nodes))
 
     def _start(self, test: Mapping[str, Any], ctx: Context) -> FinalTxns:
         keys = sorted(self.used)
@@ -174,7 +166,7 @@ class FinalTxns(msgspec.Struct, frozen=True, kw_only=True):
         # A worker can dump other nodes than its own only if their names are known.
         workers = sum(thread >= 0 for thread in ctx.threads)
         count = min(self.nodes, max(workers, len(test.get("nodes", ()))))
-        return msgspec.structs.replace(
+        return replace(
             self, has_begun=True, pending_reads=tuple(chunks), pending_dumps=tuple(range(count))
         )
 
@@ -182,9 +174,7 @@ class FinalTxns(msgspec.Struct, frozen=True, kw_only=True):
         """Learns the keys before its turn; then keeps track of what has ended and what failed."""
         if not self.has_begun:
             new_keys = frozenset(self.keys_of(event)) - self.used
-            return (
-                msgspec.structs.replace(self, used=self.used | new_keys) if new_keys else self
-            )
+            return replace(self, used=self.used | new_keys) if new_keys else self
         if event.type == "invoke" or (event.f != "dump" and event.process not in self.readers):
             return self
         repeats = event.type != "ok" and self.retries > 0
@@ -192,19 +182,13 @@ class FinalTxns(msgspec.Struct, frozen=True, kw_only=True):
             if not repeats or (event.error or "").startswith("no-dump"):
                 return self
             pending_dumps = (*self.pending_dumps, self.dumped_nodes[event.process])
-            return msgspec.structs.replace(
-                self, pending_dumps=pending_dumps, retries=self.retries - 1
-            )
+            return replace(self, pending_dumps=pending_dumps, retries=self.retries - 1)
         pending_reads, retries = self.pending_reads, self.retries
         if repeats:
             chunk = tuple(sorted(self.keys_of(event)))
             pending_reads, retries = (*pending_reads, chunk), retries - 1
-        return msgspec.structs.replace(
-            self,
-            pending_reads=pending_reads,
-            retries=retries,
-            readers=self.readers - {event.process},
-        )
+        readers = self.readers - {event.process}
+        return replace(self, pending_reads=pending_reads, retries=retries, readers=readers)
 
 
 def final_by_key(f: str, nodes: int, value: Any = None) -> FinalTxns:

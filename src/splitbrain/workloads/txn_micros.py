@@ -94,6 +94,15 @@ def keys_of_micros(op: Op) -> Iterable[int]:
     return {key for kind, key, _ in op.value if kind != "scan"}
 
 
+def final_reads(spec: TestSpec) -> FinalTxns:
+    """Transactions that read every key that was used, then the dumps."""
+    return FinalTxns(
+        read=lambda keys: ("txn", None, [["r", key, None] for key in keys]),
+        keys_of=keys_of_micros,
+        nodes=len(spec.nodes),
+    )
+
+
 def _workload(name: str, spec: TestSpec) -> Workload:
     options, guarantee = MicroOptions.of(spec), Guarantee.of(spec)
 
@@ -113,18 +122,13 @@ def _workload(name: str, spec: TestSpec) -> Workload:
 
         return await session.transact(body, how, foot)
 
+    draw = _draw_mini(options.read_share) if name == "mini" else _draw(name, options)
     workload = transactional(
         name,
         act,
         spec=spec,
-        generator=sliding_txns(
-            _draw_mini(options.read_share) if name == "mini" else _draw(name, options), options
-        ),
-        final_generator=FinalTxns(
-            read=lambda keys: ("txn", None, [["r", key, None] for key in keys]),
-            keys_of=keys_of_micros,
-            nodes=len(spec.nodes),
-        ),
+        generator=sliding_txns(draw, options),
+        final_generator=final_reads(spec),
         functions=("txn",),
         checkers=_client_checkers(name, guarantee),
         answers={"compare-failed"},

@@ -28,7 +28,7 @@ from splitbrain.nemesis.base import FaultInjector
 from splitbrain.nemesis.faults.partition import PartitionOptions
 from splitbrain.nemesis.moments import TriggerOptions, moments
 from splitbrain.nemesis.rotation import RotationOptions
-from splitbrain.runner.catalog import Catalog, further_nodes, make_system, make_workload
+from splitbrain.runner.catalog import Catalog, make_system, make_workload
 from splitbrain.runner.draws import possible_faults, with_draws
 from splitbrain.runner.faults import bundled_faults
 from splitbrain.runner.resolve import resolve
@@ -278,7 +278,7 @@ def draw_world(
     spec = with_checks(
         _with_options(spec, _draw_options(spec, workload, target, choices)), target
     )
-    spec = msgspec.structs.replace(spec, nodes=spec.nodes + further_nodes(spec, target))
+    spec = msgspec.structs.replace(spec, nodes=(*spec.nodes, *target.further_nodes(spec)))
     election_s = target.election_timeout_s(spec)
     interval_s = round(choices.choice("interval", _INTERVALS_T) * election_s, 3)
     time_limit_s = round(choices.choice("time-limit", _LENGTHS_T) * election_s, 3)
@@ -438,7 +438,7 @@ def _settings(spec: TestSpec, catalog: Catalog) -> Mapping[str, object]:
     return {
         **spec.options,
         "workload": spec.workload,
-        "nodes": len(spec.nodes) - len(further_nodes(spec, system)),
+        "nodes": len(spec.nodes) - len(system.further_nodes(spec)),
         "concurrency": spec.concurrency,
         "rate": spec.rate_hz,
         **dict.fromkeys(_FAULTS, spec.nemesis),

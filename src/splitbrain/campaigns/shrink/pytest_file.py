@@ -14,7 +14,6 @@ import msgspec
 from splitbrain.campaigns.shrink.spec import faults_of
 from splitbrain.contracts.spec import ScheduledFault, ScriptedOperation, TestSpec
 from splitbrain.contracts.system import System
-from splitbrain.runner.catalog import further_nodes
 from splitbrain.runner.request import ARGUMENTS
 from splitbrain.runner.schedule import schedule_of_rows
 from splitbrain.runner.specify import with_checks
@@ -105,7 +104,7 @@ def _arguments(spec: TestSpec, system: System, *, width: int) -> Iterable[str]:
 
 def settings_of(spec: TestSpec, system: System) -> Mapping[str, Any]:
     """The arguments of a test in Python that make this spec, except its script and its seed."""
-    added_nodes = further_nodes(spec, system)
+    added_nodes = system.further_nodes(spec)
     default_options = with_checks(msgspec.structs.replace(spec, options={}), system).options
     return {
         "system": spec.system,

@@ -11,10 +11,10 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.contracts.generator import PENDING, Context, Emit, Generator, Offer
+from splitbrain.contracts.generator import PENDING, PSEUDO, Context, Emit, Generator, Offer
 from splitbrain.errors import HarnessError
 from splitbrain.harness.generator.choice import Layout, layout
-from splitbrain.harness.generator.lift import PSEUDO, Lazy, Wrapper, elements_of, lift
+from splitbrain.harness.generator.lift import Lazy, Wrapper, elements_of, lift
 from splitbrain.history.op import Op
 
 _KEY_LIMIT = 10_000

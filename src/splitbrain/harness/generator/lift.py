@@ -26,9 +26,6 @@ from splitbrain.errors import HarnessError, whose
 from splitbrain.harness.validate import check_offer, check_update
 from splitbrain.history.op import Op
 
-PSEUDO = frozenset({"sleep", "log"})
-"""Operations that the harness carries out itself and does not record."""
-
 _FIELDS = frozenset(Op.__struct_fields__) - {"index"}
 _TupleIterator = type(iter(()))
 _EMPTY_LIMIT = 10_000
@@ -39,7 +36,6 @@ class Done(msgspec.Struct, frozen=True):
     """An exhausted generator."""
 
     def op(self, test: Mapping[str, Any], ctx: Context) -> Offer:
-        """Always None."""
         return None
 
     def update(self, test: Mapping[str, Any], ctx: Context, event: Op) -> Generator:
@@ -133,11 +129,9 @@ class Calls(msgspec.Struct, frozen=True):
             if offer is PENDING:
                 return PENDING
             if offer is not None:
-                next_generator = offer.next
-                return Emit(
-                    offer.op,
-                    self if next_generator is DONE else _concat_two(next_generator, self),
-                )
+                if offer.next is DONE:
+                    return Emit(offer.op, self)
+                return Emit(offer.op, Concat(offer.next, Lazy(iter((self,)))))
         raise HarnessError(
             f"{whose(self.function)} gave {_EMPTY_LIMIT} generators in a row that yield nothing; "
             f"return None to end"
@@ -199,11 +193,9 @@ class Concat(msgspec.Struct, frozen=True):
                 return PENDING
             if offer is not None:
                 # Dropping an empty rest keeps callables that return several operations from nesting.
-                next_generator = offer.next
-                return Emit(
-                    offer.op,
-                    next_generator if rest.is_known_empty else Concat(next_generator, rest),
-                )
+                if rest.is_known_empty:
+                    return offer
+                return Emit(offer.op, Concat(offer.next, rest))
             head_and_tail = rest.split()
             if head_and_tail is None:
                 return None
@@ -327,10 +319,6 @@ class Checked(msgspec.Struct, frozen=True):
         if next_generator is self.generator:
             return self
         return _with_check(check_update(next_generator, self.generator, event))
-
-
-def _concat_two(first: Generator, second: Generator) -> Generator:
-    return Concat(first, Lazy(iter((second,))))
 
 
 def elements_of(elements: Iterable[Any]) -> Lazy:

@@ -53,17 +53,13 @@ class Repeat(Wrapper, frozen=True):
     remaining: int | None
 
     def op(self, test: Mapping[str, Any], ctx: Context) -> Offer:
-        return (
-            None
-            if self.remaining is not None and self.remaining <= 0
-            else super().op(test, ctx)
-        )
+        is_over = self.remaining is not None and self.remaining <= 0
+        return None if is_over else super().op(test, ctx)
 
     def _transform(self, offer: Emit, ctx: Context) -> Offer:
-        return Emit(
-            offer.op,
-            self if self.remaining is None else Repeat(self.generator, self.remaining - 1),
-        )
+        if self.remaining is None:
+            return Emit(offer.op, self)
+        return Emit(offer.op, Repeat(self.generator, self.remaining - 1))
 
 
 def repeat(generator: Any, *, times: int | None = None) -> Generator:
@@ -150,11 +146,9 @@ class ProcessLimit(Wrapper, frozen=True):
 
     def _transform(self, offer: Emit, ctx: Context) -> Offer:
         processes = self.processes | {offer.op.process}
-        return (
-            None
-            if len(processes) > self.count
-            else Emit(offer.op, ProcessLimit(offer.next, self.count, processes))
-        )
+        if len(processes) > self.count:
+            return None
+        return Emit(offer.op, ProcessLimit(offer.next, self.count, processes))
 
 
 def process_limit(count: int, generator: Any) -> Generator:

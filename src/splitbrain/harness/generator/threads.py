@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping
 from functools import lru_cache
 from typing import Any
 
@@ -286,14 +286,10 @@ def reserve(*shares: Any) -> Generator:
             f"reserve takes pairs of a number and a generator, and one generator for the rest; "
             f"{len(shares)} arguments were given"
         )
-    sizes = _checked_sizes(shares[0:-1:2])
+    sizes = shares[0:-1:2]
+    for size in sizes:
+        if not isinstance(size, int) or size < 1:
+            raise HarnessError(
+                f"reserve: {size!r} is not a number of threads; give an integer > 0"
+            )
     return Reserve(sizes, tuple(lift(share) for share in (*shares[1:-1:2], shares[-1])))
-
-
-def _checked_sizes(sizes: Sequence[Any]) -> tuple[int, ...]:
-    invalid_sizes: Iterable[Any] = [
-        size for size in sizes if not isinstance(size, int) or size < 1
-    ]
-    for size in invalid_sizes:
-        raise HarnessError(f"reserve: {size!r} is not a number of threads; give an integer > 0")
-    return tuple(sizes)

@@ -1,4 +1,7 @@
-"""Combinators that change, drop or observe operations: map, f_map, filter, on_update, trace."""
+"""Combinators that change, drop or observe operations: map, f_map, filter, on_update, trace.
+
+Workloads use ``AdaptiveGenerator`` to change operations depending on the values that were read.
+"""
 
 from __future__ import annotations
 
@@ -8,9 +11,9 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.contracts.generator import PENDING, Context, Emit, Generator, Offer
+from splitbrain.contracts.generator import PENDING, PSEUDO, Context, Emit, Generator, Offer
 from splitbrain.errors import HarnessError
-from splitbrain.harness.generator.lift import PSEUDO, Wrapper, lift
+from splitbrain.harness.generator.lift import Wrapper, lift
 from splitbrain.history.op import Op
 
 _DROP_LIMIT = 100_000
@@ -148,11 +151,9 @@ class Trace(msgspec.Struct, frozen=True):
             f"{event.process} {event.type} {event.f} {event.key} {event.value}"
         )
         next_generator = self.generator.update(test, ctx, event)
-        return (
-            self
-            if next_generator is self.generator
-            else Trace(self.label, next_generator, self.sink)
-        )
+        if next_generator is self.generator:
+            return self
+        return Trace(self.label, next_generator, self.sink)
 
 
 def trace(
@@ -175,7 +176,6 @@ class AdaptiveGenerator(msgspec.Struct, frozen=True, kw_only=True):
     """Alters the operations of another generator, depending on earlier events.
 
     Attributes:
-        generator: draws the operations.
         alter: returns the altered operation, or the same object if it is not altered.
         learn: returns the memory after an event, or the same object if nothing has changed.
         postpones: an altered operation is inserted, and the generator's own one comes later.

@@ -98,12 +98,8 @@ class _ClockFault(FaultInjector):
         names = await self.resolve_targets(injection)
         if not self.one_shot:
             repeat = partial(self._apply, injection.parameters)
-            self.record(
-                injection,
-                nodes=names,
-                undo=partial(self._correct_clocks, names),
-                start_data=repeat,
-            )
+            undo = partial(self._correct_clocks, names)
+            self.record(injection, nodes=names, undo=undo, start_data=repeat)
         return await gather_in_order([self._start_on_node(name, injection) for name in names])
 
     async def _start_on_node(self, name: str, injection: Injection) -> Proof:
@@ -114,12 +110,15 @@ class _ClockFault(FaultInjector):
             await self._apply(injection.parameters, name)
         except (ConnectionError, TimeoutError) as error:
             return self.proof(name, None, f"could not be asked: {error}")
-        other_fault = self.ledger.disturbance((name,), self._rival_harm, except_id=injection.id)
-        if other_fault is not None:
-            return Proof(
-                target=name, masked=other_fault, observed=f"its clock was held by {other_fault}"
-            )
+        if masked := self._masked_proof(name, self._rival_harm, injection.id):
+            return masked
         return await self._prove(injection.parameters, name, before)
+
+    def _masked_proof(self, name: str, harm: Harm, except_id: str = "") -> Proof | None:
+        """The proof if another fault with this harm affects the node's clock."""
+        if other := self.ledger.disturbance((name,), harm, except_id=except_id):
+            return Proof(target=name, masked=other, observed=f"its clock was held by {other}")
+        return None
 
     async def _read_clocks(self, name: str) -> tuple[Observation, float]:
         """An observation, and the error of its base clock in ns, which is half of its duration."""
@@ -135,11 +134,8 @@ class _ClockFault(FaultInjector):
         )
 
     async def _correction_proof(self, name: str) -> Proof:
-        other_fault = self.ledger.disturbance((name,), Harm.WALL_CLOCK | Harm.SPEED)
-        if other_fault is not None:
-            return Proof(
-                target=name, masked=other_fault, observed=f"its clock was held by {other_fault}"
-            )
+        if masked := self._masked_proof(name, Harm.WALL_CLOCK | Harm.SPEED):
+            return masked
         observation, error_ns = await self._read_clocks(name)
         if observation.wall_ns is None:
             return self.proof(name, None, "its clock could not be read")
@@ -228,9 +224,8 @@ class ClockStrobe(_ClockFault):
         words = f"wall clock seen {spread_ms:.1f} ms apart"
         if spread_ms >= delta_ms * 0.5:
             return self.proof(name, True, words)
-        return self.proof(
-            name, False if len(offsets_ms) >= _STROBE_SAMPLES // 2 else None, words
-        )
+        has_enough_samples = len(offsets_ms) >= _STROBE_SAMPLES // 2
+        return self.proof(name, False if has_enough_samples else None, words)
 
 
 class ClockDrift(_ClockFault):

@@ -115,16 +115,11 @@ class _DataFault(FaultInjector):
         isolate = bool(injection.parameters.get("alone", self.kind in self.world.limits))
         injection.parameters["alone"] = isolate
         damages: list[_Damage] = []
-        self.record(
-            injection,
-            nodes=damaged_nodes,
-            undo=partial(self._repair, injection.id, isolate, damages),
-        )
+        repair = partial(self._repair, injection.id, isolate, damages)
+        self.record(injection, nodes=damaged_nodes, undo=repair)
         if isolate and damaged_nodes:
-            id_, links = (
-                _isolation_id(injection.id),
-                tuple(links_of(damaged_nodes, self.world.spec.nodes)),
-            )
+            id_ = _isolation_id(injection.id)
+            links = tuple(links_of(damaged_nodes, self.world.spec.nodes))
             self.ledger.record_start(id_, "partition", Harm.LINKS, links=links)
             await self.world.testbed.net.cut(id_, links)
         for proof in await gather_in_order(
@@ -156,11 +151,8 @@ class _DataFault(FaultInjector):
             return Proof(
                 target=name, effective=False, observed=f"{file_name} is whole; it {outcome}"
             )
-        difference = (
-            f"differs at byte {position}"
-            if len(content) == len(original)
-            else f"ends at byte {position}"
-        )
+        verb = "differs" if len(content) == len(original) else "ends"
+        difference = f"{verb} at byte {position}"
         observed = f"{file_name} of {len(original)} bytes {difference}; the node {outcome}"
         return Proof(target=name, effective=True, observed=observed)
 
@@ -220,9 +212,8 @@ class _DataFault(FaultInjector):
             pass  # its log is read below
         if node.state().status == "running":
             return "runs on it"
-        log = [
-            line for line in lines_since_start(await node.log_tail(_LOG_LINES)) if line.strip()
-        ]
+        tail = lines_since_start(await node.log_tail(_LOG_LINES))
+        log = [line for line in tail if line.strip()]
         return f"ended: {log[-1].strip()[:300]}" if log else "ended"
 
     # --- repair -----------------------------------------------------------------------------------

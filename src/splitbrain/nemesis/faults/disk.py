@@ -45,7 +45,6 @@ class _StartState(msgspec.Struct, kw_only=True):
         extra_ms: how much longer an fsync takes.
         error: the error with which writes fail.
         masks: for each dead or paused target, the fault that caused it.
-        incarnations: of the targets.
         before: the statistics at the start.
         after: the statistics a little later, once all fsyncs from before the fault had ended.
     """
@@ -109,9 +108,8 @@ class _DiskFault(FaultInjector):
         other_fault = state.masks.get(name) or self.ledger.disturbance(
             (name,), HOLDS, since_event=entry.start_event, except_id=entry.id
         )
-        was_restarted = (
-            self.world.testbed.node(name).state().incarnation != state.incarnations[name]
-        )
+        incarnation = self.world.testbed.node(name).state().incarnation
+        was_restarted = incarnation != state.incarnations[name]
         return other_fault is not None or was_restarted, other_fault
 
 
@@ -251,12 +249,8 @@ class DiskError(_DiskFault):
         start_state: _StartState = entry.start_data
         is_hidden, other_fault = self._hidden_by(name, entry)
         report = (await self._disk_reports((name,))).get(name)
-        first_report = start_state.before.get(name, {})
-        error = (
-            report["error"]
-            if report and report["errors"] > first_report.get("errors", 0)
-            else ""
-        )
+        errors_before = start_state.before.get(name, {}).get("errors", 0)
+        error = report["error"] if report and report["errors"] > errors_before else ""
         if other_fault is None and node.state().status == "exited":
             error_text = DISK_ERROR_TEXTS[str(self.kind)]
             log = lines_since_start(await node.log_tail(_LOG_LINES))

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from functools import partial
 from typing import Any, ClassVar
 
@@ -60,7 +60,7 @@ class _StartState(msgspec.Struct, frozen=True):
     incarnations: Mapping[str, int]
 
 
-def _counts_between(before: Counts, after: Counts, links: Cut) -> LinkCount:
+def _counts_between(before: Counts, after: Counts, links: Iterable[Link]) -> LinkCount:
     """The total counts of ``links`` between two readings."""
     total = dict.fromkeys(LinkCount.__struct_fields__, 0)
     for link in links:
@@ -183,8 +183,7 @@ class _LinkFault(FaultInjector):
             other_fault = self.ledger.disturbance(direction, Harm.LINKS)
             if other_fault is not None:
                 return other_fault
-        masks = [self.down(end) for end in link if end != CLIENT]
-        return next((mask for mask in masks if mask is not None), None)
+        return next(filter(None, (self.down(end) for end in link if end != CLIENT)), None)
 
     async def _echo_before(self, links: Cut) -> tuple[Link | None, float | None]:
         """Two nodes whose links have no other fault, and how long an echo or a burst takes."""
@@ -213,17 +212,12 @@ class _LinkFault(FaultInjector):
     async def _delay_proof(
         self, target: str, pair: Link, before_ms: float, shape: Shape
     ) -> Proof:
-        """The proof by an echo, which is delayed twice; less than 1.5 delays disproves the fault."""
         timeout_s = 4 * (shape.delay_ms + shape.jitter_ms) / 1000 + 2.0
         after_ms = await self._echo_ms(pair, timeout_s)
         if after_ms is None:
             return Proof(target=target, observed="no echo came back")
         words = f"echo {pair[0]}-{pair[1]} took {before_ms:.1f}, then {after_ms:.1f} ms"
-        effective: bool | None = None
-        if after_ms < 1.5 * shape.delay_ms:
-            effective = False
-        elif after_ms - before_ms >= shape.delay_ms:
-            effective = True
+        effective = _shows_delay(before_ms, after_ms, shape.delay_ms)
         return Proof(target=target, effective=effective, observed=words)
 
     async def _burst_ms(self, pair: Link, timeout_s: float) -> float | None:
@@ -247,11 +241,8 @@ class _LinkFault(FaultInjector):
         words = f"a burst {pair[0]}-{pair[1]} took {before_ms:.0f}, then"
         if after_ms is None:
             both_run = not any(self.down(end) for end in pair)
-            return Proof(
-                target=target,
-                effective=both_run or None,
-                observed=f"{words} more than {timeout_s:.1f} s",
-            )
+            observed = f"{words} more than {timeout_s:.1f} s"
+            return Proof(target=target, effective=both_run or None, observed=observed)
         effective: bool | None = None
         if after_ms < 0.75 * min_ms:
             effective = False
@@ -282,7 +273,7 @@ class _LinkFault(FaultInjector):
         first = await net.counts()
         if "links" in injection.parameters:
             return first, first
-        band_counts = _counts_between(opening.counts, first, tuple(first))
+        band_counts = _counts_between(opening.counts, first, links=first.keys())
         latency_s = band_counts.lateness_ns / 1e9 / max(1, band_counts.received)
         await asyncio.sleep(min(0.1 * self.world.election_s, 4 * latency_s + 0.002))
         return first, await net.counts()
@@ -295,9 +286,7 @@ class _LinkFault(FaultInjector):
         target = ",".join(injection.targets or (f"{i}->{j}" for i, j in links))
         incarnations = self._incarnations()
         unchanged_nodes = {
-            n
-            for n, incarnation in start_state.incarnations.items()
-            if incarnations[n] == incarnation
+            n for n, old in start_state.incarnations.items() if incarnations[n] == old
         }
         undisturbed_links, mask = [], None
         for link in links:
@@ -313,14 +302,12 @@ class _LinkFault(FaultInjector):
             return Proof(
                 target=target, masked=mask, observed="no link was without another fault"
             )
-        total = _counts_between(start_state.counts, first, tuple(undisturbed_links))
-        settled = _counts_between(start_state.counts, last, tuple(undisturbed_links))
+        opening = start_state.counts
+        total = _counts_between(opening, first, undisturbed_links)
+        settled = _counts_between(opening, last, undisturbed_links)
         if self.effect in _TIMED_FAULTS:
             distances = [
-                (
-                    self._distance_range_ms(link),
-                    _counts_between(start_state.counts, first, (link,)),
-                )
+                (self._distance_range_ms(link), _counts_between(opening, first, [link]))
                 for link in undisturbed_links
             ]
             min_ms, max_ms = (
@@ -358,6 +345,13 @@ class _LinkFault(FaultInjector):
     def _has_counts(self, link: Link) -> bool:
         """Whether the counts of this link can prove the fault; not those of our clients' links."""
         return CLIENT not in link
+
+
+def _shows_delay(before_ms: float, after_ms: float, delay_ms: float) -> bool | None:
+    """Whether a round trip, which is delayed twice, proves the fault; under 1.5 delays disproves it."""
+    if after_ms < 1.5 * delay_ms:
+        return False
+    return True if after_ms - before_ms >= delay_ms else None
 
 
 def _latency_proof(
@@ -593,12 +587,7 @@ class _ClientLinkFault(_LinkFault):
         if before_ms is None or after_ms is None:
             return self.proof(node, None, "no connection")
         words = f"a connection took {before_ms:.1f}, then {after_ms:.1f} ms"
-        effective: bool | None = None
-        if after_ms < 1.5 * delay_ms:  # the delay counts twice
-            effective = False
-        elif after_ms - before_ms >= delay_ms:
-            effective = True
-        return self.proof(node, effective, words)
+        return self.proof(node, _shows_delay(before_ms, after_ms, delay_ms), words)
 
     async def _connection_ms(self, node: str) -> float | None:
         """The time until the first reply on a new connection, the fastest of a few."""

@@ -143,10 +143,9 @@ def _lost_text(lost: LostData) -> str:
     if not lost.files:
         return "lost nothing: " + ("all was synced" if lost.rest else "there were no data")
     files = "1 file" if len(lost.files) == 1 else f"{len(lost.files)} files"
-    names = ", ".join(lost.files[:_NAMES_MAX]) + (
-        " ..." if len(lost.files) > _NAMES_MAX else ""
-    )
-    return f"lost unsynced changes of {files} ({names}), {lost.size:,} bytes"
+    names = ", ".join(lost.files[:_NAMES_MAX])
+    more = " ..." if len(lost.files) > _NAMES_MAX else ""
+    return f"lost unsynced changes of {files} ({names}{more}), {lost.size:,} bytes"
 
 
 NEMESES = {fault.name: fault for fault in (Kill, PowerLoss, Pause, OutOfMemory)}

@@ -45,29 +45,20 @@ def halves(nodes: Sequence[str], stream: Stream, leader: str | None) -> Cut:
 
 def random_halves(nodes: Sequence[str], stream: Stream, leader: str | None) -> Cut:
     """Two random halves."""
-    shuffled_nodes = stream.sample(list(nodes), len(nodes))
+    shuffled_nodes = stream.shuffled(nodes)
     middle = len(nodes) // 2
     return cut_between(sorted(shuffled_nodes[:middle]), sorted(shuffled_nodes[middle:]))
 
 
 def isolate_one(nodes: Sequence[str], stream: Stream, leader: str | None) -> Cut:
     """One random node against the rest."""
-    target = stream.choice(list(nodes))
-    return cut_between([target], [node for node in nodes if node != target])
+    return isolate_leader(nodes, stream, None)
 
 
 def isolate_leader(nodes: Sequence[str], stream: Stream, leader: str | None) -> Cut:
     """The leader against the rest; a random node if there is no leader."""
     target = leader or stream.choice(list(nodes))
     return cut_between([target], [node for node in nodes if node != target])
-
-
-def next_leader(nodes: Sequence[str], stream: Stream, leader: str | None) -> Cut:
-    """The leader against the rest, after every earlier partition is healed.
-
-    So one leader after the other is isolated, and each returns with entries that the others lack.
-    """
-    return isolate_leader(nodes, stream, leader)
 
 
 def leader_in_minority(nodes: Sequence[str], stream: Stream, leader: str | None) -> Cut:
@@ -82,7 +73,7 @@ def leader_in_minority(nodes: Sequence[str], stream: Stream, leader: str | None)
 
 def bridge(nodes: Sequence[str], stream: Stream, leader: str | None) -> Cut:
     """Two groups, and one node, the bridge, that can reach both."""
-    shuffled_nodes = stream.sample(list(nodes), len(nodes))
+    shuffled_nodes = stream.shuffled(nodes)
     middle = len(nodes) // 2
     return cut_between(sorted(shuffled_nodes[:middle]), sorted(shuffled_nodes[middle + 1 :]))
 
@@ -92,7 +83,7 @@ def majorities_ring(nodes: Sequence[str], stream: Stream, leader: str | None) ->
 
     The nodes form a ring, in which each one reaches enough neighbours on either side for a majority.
     """
-    ring = stream.sample(list(nodes), len(nodes))
+    ring = stream.shuffled(nodes)
     size = len(ring)
     reach = (size // 2 + 1) // 2
     connected_pairs = {
@@ -123,11 +114,13 @@ Counts = Mapping[tuple[str, str], LinkCount]
 Shaper = Callable[[Sequence[str], Stream, "str | None"], Cut]
 
 _NEXT_LEADER = "next-leader"
+"""Isolates the leader after healing every earlier partition.  So one leader after the other is
+isolated, and each returns with entries that the others are missing."""
 SHAPES: Mapping[str, Shaper] = {
     "random-halves": random_halves,
     "isolate-one": isolate_one,
     "isolate-leader": isolate_leader,
-    _NEXT_LEADER: next_leader,
+    _NEXT_LEADER: isolate_leader,
     "leader-in-minority": leader_in_minority,
     "bridge": bridge,
     "majorities-ring": majorities_ring,
@@ -305,10 +298,8 @@ class Partition(FaultInjector):
         self.record(injection, links=cut, undo=heal)
         await net.cut(injection.id, cut)
         working_links = tuple(link for link in live_links if before.get(link))
-        timeout_s = max(
-            0.35 * self.world.election_s,
-            _PROBE_TIMEOUT_FACTOR * took_s if working_links else 0.0,
-        )
+        probe_s = _PROBE_TIMEOUT_FACTOR * took_s if working_links else 0.0
+        timeout_s = max(0.35 * self.world.election_s, probe_s)
         after = await net.reach(
             working_links, timeout_s=min(timeout_s, 2 * self.world.election_s)
         )
@@ -340,12 +331,10 @@ class Partition(FaultInjector):
         if arrived_before is not True:
             words = "no probe arrived before" if arrived_before is False else "not probed"
             proof = self.proof(target, None, words, nodes=self._end_nodes(link))
+            if proof.masked:
+                return proof
             other_fault = self.ledger.disturbance(link, Harm.LINKS, except_id=id_)
-            return (
-                proof
-                if proof.masked
-                else Proof(target=target, masked=other_fault, observed=words)
-            )
+            return Proof(target=target, masked=other_fault, observed=words)
         effective = None if arrived_after is None else not arrived_after
         return self.proof(
             target, effective, _PROBE_TEXTS[arrived_after], nodes=self._end_nodes(link)

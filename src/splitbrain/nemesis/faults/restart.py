@@ -42,14 +42,11 @@ class RollingRestart(FaultInjector):
             await self.ledger.heal_resumed(name)
         has_recovered = await self._wait_for_recovery(name)
         process_after = (await node.observe()).process
-        words = f"process {process_between}, then {process_after}" + (
-            "" if has_recovered else ", and not back in time"
-        )
-        return Proof(
-            target=name,
-            effective=process_between == "absent" and process_after == "running",
-            observed=words,
-        )
+        words = f"process {process_between}, then {process_after}"
+        if not has_recovered:
+            words += ", and not back in time"
+        effective = process_between == "absent" and process_after == "running"
+        return Proof(target=name, effective=effective, observed=words)
 
     async def _wait_for_recovery(self, name: str) -> bool:
         """Wait until the node has had a leader, or led, for a third of an election timeout."""

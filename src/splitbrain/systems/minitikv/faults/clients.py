@@ -74,11 +74,8 @@ class _ClientFault(MinitikvFault):
         """Arm the steps; the proof comes with the stop."""
         steps = tuple(map(str, injection.parameters.get("steps", _COMMON_STEPS)))
         start_state = _StartState(await self._admin("client-steps"), steps)
-        self.record(
-            injection,
-            undo=partial(self._admin, "client-disarm", id=injection.id),
-            start_data=start_state,
-        )
+        disarm = partial(self._admin, "client-disarm", id=injection.id)
+        self.record(injection, undo=disarm, start_data=start_state)
         parameters = {"count": 1, "ttls": 1.5, **injection.parameters, "steps": list(steps)}
         sizes = {name: parameters[name] for name in ("steps", "count", "ttls")}
         injection.targets = ()

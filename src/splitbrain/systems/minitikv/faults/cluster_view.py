@@ -39,6 +39,10 @@ class Region(msgspec.Struct, frozen=True, kw_only=True):
     end: bytes
     peers: tuple[str, ...]
 
+    def can_split_at(self, key: bytes) -> bool:
+        """Whether the key is in the region, and is not its first one."""
+        return self.start < key and (not self.end or key < self.end)
+
 
 async def regions(world: World) -> Mapping[int, Region]:
     """All regions that have a leader, by id."""
@@ -49,10 +53,8 @@ async def regions(world: World) -> Mapping[int, Region]:
         for region in report["regions"]:
             region_id = int(region["id"])
             term = int(region_states.get(str(region_id), {}).get("term", 0))
-            newest_region = newest_regions.get(region_id)
-            if region["role"] == "leader" and (
-                newest_region is None or newest_region.term < term
-            ):
+            newest = newest_regions.get(region_id)
+            if region["role"] == "leader" and (newest is None or newest.term < term):
                 newest_regions[region_id] = _make_region(world, name, term, region)
     return dict(sorted(newest_regions.items()))
 
@@ -78,10 +80,7 @@ async def written_keys(world: World, region: Region) -> tuple[bytes, ...]:
         answer = await node.control("written", {"region": region.id}, timeout_s=REPLY_TIMEOUT_S)
     except (ConnectionError, TimeoutError, ValueError):  # also where a system cannot tell
         return ()
-    keys = map(bytes.fromhex, answer.get("keys", ()))
-    return tuple(
-        key for key in keys if region.start < key and (not region.end or key < region.end)
-    )
+    return tuple(filter(region.can_split_at, map(bytes.fromhex, answer.get("keys", ()))))
 
 
 async def members(world: World) -> Mapping[str, Mapping[str, Any]]:

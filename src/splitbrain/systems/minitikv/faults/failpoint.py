@@ -70,20 +70,16 @@ class FailPoint(FaultInjector):
             if spec.vocabulary == "txn"
             else (_RAW_STEPS, _PD_STEPS)
         )
-        groups = (
-            (_STORE_STEPS, leader_steps, pd_steps)
-            if has_pd(spec)
-            else (_STORE_STEPS, leader_steps)
-        )
+        groups: list[tuple[str, ...]] = [_STORE_STEPS, leader_steps]
+        if has_pd(spec):
+            groups.append(pd_steps)
         points = stream.choice(groups)
         roles = ("leader", "one", "minority") if points is _STORE_STEPS else ("leader",)
         target = "pd-leader" if points is pd_steps else stream.choice(roles)
         point = stream.choice(points)
         is_frequent = points is not pd_steps and not point.endswith("compact")
-        parameters = {
-            "point": point,
-            "after": stream.choice((1, 1, 2, 5)) if is_frequent else 1,
-        }
+        after = stream.choice((1, 1, 2, 5)) if is_frequent else 1
+        parameters = {"point": point, "after": after}
         return Injection(self.name, targets=(target,), parameters=parameters, aimed=True)
 
     async def start(self, injection: Injection) -> Sequence[Proof]:
@@ -97,14 +93,10 @@ class FailPoint(FaultInjector):
         names = injection.targets = await self._nodes_with_step(injection, point)
         proofs = {n: Proof(target=n, masked=mask) for n in names if (mask := self.down(n))}
         live_nodes = tuple(name for name in names if name not in proofs)
-        self.record(
-            injection,
-            nodes=live_nodes,
-            undo=partial(self._disarm_and_restart, live_nodes, point),
-            start_data=point,
-        )
+        undo = partial(self._disarm_and_restart, live_nodes, point)
+        self.record(injection, nodes=live_nodes, undo=undo, start_data=point)
         for name in live_nodes:
-            await self._arm(name, point, after)
+            await self._ask("arm", name, point, after=after)
             if point.endswith("compact"):
                 with suppress(ConnectionError, TimeoutError, ValueError):
                     await self.world.running.admin("compact", {"node": name})
@@ -130,12 +122,11 @@ class FailPoint(FaultInjector):
             other_fault = self.ledger.disturbance(
                 (name,), HOLDS, since_event=entry.start_event, except_id=injection.id
             )
-            masked_proof = Proof(
-                target=name, masked=other_fault, observed=f"{name} was held by {other_fault}"
-            )
-            proofs.append(
-                masked_proof if other_fault else await self._proof(name, entry.start_data)
-            )
+            if other_fault:
+                observed = f"{name} was held by {other_fault}"
+                proofs.append(Proof(target=name, masked=other_fault, observed=observed))
+            else:
+                proofs.append(await self._proof(name, entry.start_data))
         await self.undo(injection)
         return proofs
 
@@ -155,7 +146,7 @@ class FailPoint(FaultInjector):
             if self.world.testbed.node(name).state().status == "paused":
                 self.ledger.heal_later(name, partial(self._disarm_and_restart, (name,), point))
             elif not await self._has_ended(name):
-                await self._arm(name, point, 0)
+                await self._ask("arm", name, point, after=0)
             elif self.ledger.disturbance((name,), HOLDS) is None:
                 await self.world.testbed.node(name).restart()
 
@@ -179,9 +170,6 @@ class FailPoint(FaultInjector):
         return Proof(
             target=name, effective=None if is_armed or not answer else False, observed=words
         )
-
-    async def _arm(self, name: str, point: str, after: int) -> None:
-        await self._ask("arm", name, point, after=after)
 
     async def _ask(
         self, verb: str, name: str, point: str, **further_arguments: Any

@@ -18,6 +18,9 @@ from splitbrain.systems.minitikv.faults.base import (
     AdminActionFault,
 )
 
+Reports = Mapping[str, Mapping[str, Any]]
+"""The garbage collector's status on each store that has regions."""
+
 _TRIES = 5
 """Attempts, two election timeouts apart: at first no version may be old enough."""
 
@@ -64,40 +67,28 @@ class GarbageCollection(AdminActionFault):
         injection.targets = world.client_nodes
         return [self._store_proof(name, before, now) for name in world.client_nodes]
 
-    async def _reports(self) -> Mapping[str, Mapping[str, Any]]:
-        """The garbage collector's status on each store that has regions."""
+    async def _reports(self) -> Reports:
         statuses = await self.ask_all("status")
         return {
             name: status["gc"] for name, status in statuses.items() if status.get("regions")
         }
 
-    def _store_proof(
-        self,
-        name: str,
-        before: Mapping[str, Mapping[str, Any]],
-        now: Mapping[str, Mapping[str, Any]],
-    ) -> Proof:
+    def _store_proof(self, name: str, before: Reports, now: Reports) -> Proof:
         if name not in now:
             return self._proof(name, None, f"{name} holds nothing, or does not answer")
         count = _removed_count(before, now, name)
-        safe_point, old_safe_point = (
-            now[name]["safe_point"],
-            before.get(name, {}).get("safe_point", 0),
-        )
+        safe_point = now[name]["safe_point"]
+        old_safe_point = before.get(name, {}).get("safe_point", 0)
         words = f"{name} removed {count} versions up to {safe_point}"
         return self._proof(
             name, True if count else None if safe_point > old_safe_point else False, words
         )
 
 
-def _removed_count(
-    before: Mapping[str, Mapping[str, Any]], now: Mapping[str, Mapping[str, Any]], name: str
-) -> int:
+def _removed_count(before: Reports, now: Reports, name: str) -> int:
     """How many versions a store has removed since ``before``; a restarted store counts from 0."""
-    count, old_count = (
-        int(now[name]["collected"]),
-        int(before.get(name, {}).get("collected", 0)),
-    )
+    count = int(now[name]["collected"])
+    old_count = int(before.get(name, {}).get("collected", 0))
     return count - old_count if count >= old_count else count
 
 

@@ -98,9 +98,7 @@ class EvictLeader(RegionFault):
     async def _change(
         self, injection: Injection, regions: Mapping[int, Region], stream: Stream
     ) -> Proof:
-        self._choose_region(
-            injection, regions, stream
-        )  # the store of a seed depends on this draw
+        self._choose_region(injection, regions, stream)  # a seed's store depends on this draw
         leaders = sorted({region.leader for region in regions.values()})
         targets = [name for name in injection.targets if name in self.world.client_nodes]
         node = targets[0] if targets else stream.choice(leaders)
@@ -140,18 +138,15 @@ class EvictLeader(RegionFault):
 
     async def _allow_leading(self, node: str) -> None:
         """Let the store lead again, unless another eviction is active."""
+        store = self._store_id(node)
 
         async def observe() -> str | None:
             members = await cluster_view.members(self.world)
             cluster = members.get(cluster_view.pd_leader(members) or "", {}).get("cluster")
-            return (
-                "free" if cluster and self._store_id(node) not in cluster["evicting"] else None
-            )
+            return "free" if cluster and store not in cluster["evicting"] else None
 
         if not self._is_evicted(node):
-            allow = partial(
-                self._pd_admin, "pd-evict-leader", store=self._store_id(node), stop=True
-            )
+            allow = partial(self._pd_admin, "pd-evict-leader", store=store, stop=True)
             if await self._repeat_until(allow, observe, rounds=3) is None:
                 raise TimeoutError(f"{node} is evicted still")
 

@@ -29,7 +29,6 @@ _ROUNDS, _ROUND_T = 32, 0.5
 """A joint change takes three rounds: learners join, the voters change, the old voters leave.  The joint
 configuration lasts for one round, in which another leader may be elected."""
 _JOINT_PROBABILITY = 0.7
-"""The probability of a joint change."""
 _JOINT_ROLES = frozenset({"incoming_voter", "demoting_voter"})
 
 Step = tuple[bool, list[list[Any]]]
@@ -67,10 +66,8 @@ def steps(
         node for node, role in sorted(roles.items()) if role == "voter" and node not in voters
     ]
     if joint and not missing_voters and (promotions or leaving_voters):
-        yield (
-            True,
-            promotions + [["learn", node, 0] for node in leaving_voters if node != leader],
-        )
+        demotions = [["learn", node, 0] for node in leaving_voters if node != leader]
+        yield True, promotions + demotions
     elif not joint:
         yield from ((False, [change]) for change in promotions)
         yield from ((False, [["remove", node, 0]]) for node in leaving_voters if node != leader)
@@ -161,12 +158,11 @@ class ChangeMembers(RegionFault):
         nodes = self.world.client_nodes
         for answer in region_reports.get(region.leader, {}).get("regions", ()):
             if answer["id"] == number:
-                peers = answer.get("peers", ())
-                return (
-                    region.leader,
-                    answer.get("epoch", ()),
-                    {nodes[store - 1]: (id_, role) for id_, store, role in peers},
-                )
+                peers = {
+                    nodes[store - 1]: (id_, role)
+                    for id_, store, role in answer.get("peers", ())
+                }
+                return region.leader, answer.get("epoch", ()), peers
         return "", (), {}
 
 

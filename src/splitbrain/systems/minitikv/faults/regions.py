@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from os.path import commonprefix
 from typing import ClassVar
 
 from splitbrain.cluster.mvcc.codec import decode_key, encode_key
@@ -55,10 +56,7 @@ def key_between(
         low, high = (
             decode_key(bound) if encoded and bound else bound for bound in (start, end)
         )
-        pairs = enumerate(zip(low, high, strict=False))
-        common_prefix = low[
-            : next((n for n, (a, b) in pairs if a != b), min(len(low), len(high)))
-        ]
+        common_prefix = commonprefix([low, high])
         suffix = _between(low[len(common_prefix) :], high[len(common_prefix) :], share)
         raw_key = common_prefix + bytes(min(byte, 0x7F) for byte in suffix).rstrip(b"\0")
         key = encode_key(raw_key) if encoded else raw_key
@@ -125,12 +123,9 @@ class Split(RegionFault):
             now = await cluster_view.regions(self.world)
             part_ids = [r.id for r in now.values() if _is_within(r, region)]
             pd_region_ids = await self._pd_region_ids()
-            is_split = len(part_ids) > 1 and pd_region_ids.issuperset(part_ids)
-            return (
-                f"region {region.id} is now {', '.join(map(str, part_ids))}"
-                if is_split
-                else None
-            )
+            if len(part_ids) > 1 and pd_region_ids.issuperset(part_ids):
+                return f"region {region.id} is now {', '.join(map(str, part_ids))}"
+            return None
 
         observation = await self._repeat_until(split, observe, rounds=_SPLIT_ROUNDS)
         return keys, observation
@@ -162,26 +157,25 @@ class Merge(Split):
         self, injection: Injection, regions: Mapping[int, Region], stream: Stream
     ) -> Proof:
         region = self._choose_region(injection, regions, stream)
-        neighbours = [other for other in regions.values() if are_neighbours(region, other)]
+        neighbours = neighbours_of(region, regions)
         if not neighbours:
             await self._split(injection.parameters.get("keys"), region, stream)
             now = await cluster_view.regions(self.world)
             region = now.get(region.id, region)
-            neighbours = [other for other in now.values() if are_neighbours(region, other)]
+            neighbours = neighbours_of(region, now)
         if not neighbours:
             injection.targets = (region.leader,)
             return self._proof(region.leader, None, f"region {region.id} has no neighbour")
         by_id = {neighbour.id: neighbour for neighbour in neighbours}
-        merge_target = by_id.get(int(injection.parameters.get("into", 0))) or stream.choice(
-            neighbours
-        )
+        given_target = by_id.get(int(injection.parameters.get("into", 0)))
+        merge_target = given_target or stream.choice(neighbours)
 
         async def merge() -> None:
             nonlocal region, merge_target
             now = await cluster_view.regions(self.world)
             source, target = now.get(region.id), now.get(merge_target.id)
             if source is not None and target is not None:
-                neighbours = [other for other in now.values() if are_neighbours(source, other)]
+                neighbours = neighbours_of(source, now)
                 # One of the two may have been split meanwhile.
                 if target not in neighbours and neighbours:
                     target = stream.choice(neighbours)
@@ -199,11 +193,7 @@ class Merge(Split):
                 and region.id not in pd_region_ids
                 and merge_target.id in pd_region_ids
             )
-            if (
-                has_ended
-                and successor is not None
-                and _was_merged_into(region, merge_target, now)
-            ):
+            if has_ended and successor and _was_merged_into(region, merge_target, now):
                 return (
                     f"region {region.id} has ended in {merge_target.id}, now of version "
                     f"{successor.epoch[1]}"
@@ -256,9 +246,7 @@ class MovePeer(RegionFault):
         if destination is None:
             observed = f"region {region.id} has peers on all stores that are up"
             injection.targets = (source,)
-            masked = (
-                self._other_fault() or "stores that went"
-            )  # the test began with more stores
+            masked = self._other_fault() or "stores that went"  # there were more at first
             return Proof(target=source, masked=masked, observed=observed)
 
         async def move() -> None:
@@ -267,24 +255,17 @@ class MovePeer(RegionFault):
             if source not in now and destination not in now:  # balancing was faster
                 source = stream.choice(now)
             elif source in now and destination in now:
-                destination = (
-                    self._choose_other_node(
-                        injection, await self._stores_without(now), "", stream
-                    )
-                    or destination
-                )
+                free_stores = await self._stores_without(now)
+                other = self._choose_other_node(injection, free_stores, "", stream)
+                destination = other or destination
             assert destination is not None
-            stores = {"from": self._store_id(source), "to": self._store_id(destination)}
-            await self._pd_admin("pd-move-peer", region=region.id, **stores)
+            await self._move(region.id, source, destination)
 
         async def observe() -> str | None:
             now = (await cluster_view.regions(self.world)).get(region.id)
-            has_moved = now is not None and destination in now.peers and source not in now.peers
-            return (
-                f"peers of region {region.id}: {', '.join(now.peers)}"
-                if has_moved and now
-                else None
-            )
+            if now is not None and destination in now.peers and source not in now.peers:
+                return f"peers of region {region.id}: {', '.join(now.peers)}"
+            return None
 
         observation = await self._repeat_until(move, observe, rounds=6)
         injection.parameters |= {"region": region.id, "from": source, "to": destination}
@@ -295,6 +276,10 @@ class MovePeer(RegionFault):
         ):
             return Proof(target=source, masked="a merge", observed=failure)
         return proof
+
+    async def _move(self, region: int, source: str, destination: str) -> None:
+        stores = {"from": self._store_id(source), "to": self._store_id(destination)}
+        await self._pd_admin("pd-move-peer", region=region, **stores)
 
     async def _stores_without(self, peers: tuple[str, ...]) -> tuple[str, ...]:
         """The live stores of the cluster that are not in ``peers``."""
@@ -335,8 +320,7 @@ class ShufflePeers(MovePeer):
                     and source in now[region_id].peers
                     and destination not in now[region_id].peers
                 ):
-                    stores = {"from": self._store_id(source), "to": self._store_id(destination)}
-                    await self._pd_admin("pd-move-peer", region=region_id, **stores)
+                    await self._move(region_id, source, destination)
 
         async def observe() -> str | None:
             now = await cluster_view.regions(self.world)
@@ -362,20 +346,14 @@ def _was_merged_into(region: Region, merge_target: Region, now: Mapping[int, Reg
     The merged region may have been split again at once, often at the old boundary.
     """
     last_version = max(region.epoch[1], merge_target.epoch[1])
-    newer_regions = [
-        candidate for candidate in now.values() if candidate.epoch[1] > last_version
-    ]
+    newer_regions = [each for each in now.values() if each.epoch[1] > last_version]
     is_left = region.end == merge_target.start and bool(region.end)
     inner, outer = (region.end, region.start) if is_left else (region.start, region.end)
 
     def covered(key: bytes) -> bool:
-        return any(
-            candidate_region.start < key
-            and (not candidate_region.end or key < candidate_region.end)
-            for candidate_region in newer_regions
-        )
+        return any(each.can_split_at(key) for each in newer_regions)
 
-    has_grown = any(candidate.id == merge_target.id for candidate in newer_regions)
+    has_grown = any(each.id == merge_target.id for each in newer_regions)
     return has_grown and (covered(inner) or not (outer and covered(outer)))
 
 
@@ -395,11 +373,13 @@ def _was_merged_elsewhere(
     )
 
 
-def are_neighbours(region: Region, other: Region) -> bool:
-    """Whether two regions are neighbours."""
-    return bool(
-        (region.end and region.end == other.start) or (other.end and other.end == region.start)
-    )
+def neighbours_of(region: Region, regions: Mapping[int, Region]) -> list[Region]:
+    return [
+        other
+        for other in regions.values()
+        if (region.end and region.end == other.start)
+        or (other.end and other.end == region.start)
+    ]
 
 
 NEMESES = {fault.name: fault for fault in (Split, Merge, MovePeer, ShufflePeers)}

@@ -186,10 +186,9 @@ class RemoveStore(_StoreFault):
     async def _tombstone(self, node: str) -> str | None:
         """The observation that the placement driver has marked the store as a tombstone, or None."""
         store = (await cluster_view.stores(self.world)).get(node)
-        is_tombstone = (
-            store is not None and store["state"] == "tombstone" and not store["peers"]
-        )
-        return f"{node} is a tombstone without peers" if is_tombstone else None
+        if store is not None and store["state"] == "tombstone" and not store["peers"]:
+            return f"{node} is a tombstone without peers"
+        return None
 
 
 class ReplaceStore(RemoveStore):
@@ -219,17 +218,10 @@ class ReplaceStore(RemoveStore):
 
         async def observe_replacement() -> str | None:
             store = (await cluster_view.stores(self.world)).get(node)
-            is_replaced = (
-                store is not None
-                and not store["peers"]
-                and await self._is_replicated(node, replicas)
-            )
+            if store is None or store["peers"] or not await self._is_replicated(node, replicas):
+                return None
             took_s = (self.world.testbed.time_ns() - began_ns) / 1e9
-            return (
-                f"its {old_peers} peers are elsewhere after {took_s:.1f} s"
-                if is_replaced
-                else None
-            )
+            return f"its {old_peers} peers are elsewhere after {took_s:.1f} s"
 
         dead_node = self.world.testbed.node(node)
         replacement = await self._repeat_until(
@@ -276,9 +268,7 @@ class Resize(_StoreFault):
         active_stores = await self._active_stores()
         replicas = max((len(region.peers) for region in regions), default=0)
         initial_count = len(self.world.client_nodes) - RoleOptions.of(self.world.spec).spares
-        larger_count = min(
-            len(active_stores) + _GROWTH_MAX, len(active_stores) + len(self._spares())
-        )
+        larger_count = len(active_stores) + min(_GROWTH_MAX, len(self._spares()))
         new_count = int(injection.parameters.get("stores", 0)) or (
             initial_count if len(active_stores) > initial_count else larger_count
         )

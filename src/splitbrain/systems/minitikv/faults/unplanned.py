@@ -23,7 +23,7 @@ from splitbrain.systems.minitikv.faults.base import (
     RegionFault,
 )
 from splitbrain.systems.minitikv.faults.cluster_view import Region
-from splitbrain.systems.minitikv.faults.regions import are_neighbours, key_between
+from splitbrain.systems.minitikv.faults.regions import key_between, neighbours_of
 
 _ROUNDS, _ROUND_T = 6, 0.5
 _WEIGHTS: Mapping[bool, Mapping[str, float]] = {
@@ -62,10 +62,8 @@ class UnplannedChange(RegionFault):
         region, is_merge_target = await self._choose(injection, regions, stream)
         changes = self._changes(region, regions, stream)
         weights = {name: _WEIGHTS[is_merge_target][name] for name in changes}
-        random_name, given_name = (
-            stream.weighted(weights),
-            str(injection.parameters.get("change")),
-        )
+        random_name = stream.weighted(weights)
+        given_name = str(injection.parameters.get("change"))
         name = given_name if given_name in changes else random_name
         request, effect = changes[name]
 
@@ -108,11 +106,8 @@ class UnplannedChange(RegionFault):
         self, region: Region, regions: Mapping[int, Region], stream: Stream
     ) -> Mapping[str, Change]:
         """The possible changes, by name."""
-        mergeable_ids = [
-            other.id
-            for other in regions.values()
-            if are_neighbours(region, other) and set(region.peers) == set(other.peers)
-        ]
+        neighbours = neighbours_of(region, regions)
+        mergeable_ids = [each.id for each in neighbours if set(each.peers) == set(region.peers)]
         followers = [name for name in region.peers if name != region.leader]
         changes = {"split": self._split(region, stream.random())}
         if mergeable_ids:

@@ -77,7 +77,6 @@ class EdgeWorkloadOptions(TxnWorkloadOptions, TxnWindow, ReadShare):
 OPTIONS = EdgeWorkloadOptions.declarations()
 
 _DEVICES_PER_LIST: Final = 3
-"""How many devices share one list."""
 _READ_TIMEOUT_S: Final = 2.0
 _DELIVERY_TIMEOUT_S: Final = 10.0
 
@@ -239,10 +238,8 @@ class EdgeClient(SessionClient):
         await super().close()
 
     async def invoke(self, op: Op) -> Op:
-        device, name = (
-            self._fleet.device(op.key, self._node),
-            f"edge-{op.key // _DEVICES_PER_LIST}",
-        )
+        device = self._fleet.device(op.key, self._node)
+        name = f"edge-{op.key // _DEVICES_PER_LIST}"
         if op.f == "write":
             device.proxy.write("append", name, b"%d " % op.value)
             return msgspec.structs.replace(op, type="ok")
@@ -272,11 +269,8 @@ class EdgeClient(SessionClient):
         except TimeoutError as error:
             raise Definite("not-delivered", proxy.status().problem) from error
 
-        async def read_text(txn: Txn) -> Any:
-            return await txn.get(name)
-
         options = msgspec.structs.replace(self._fleet.txn_options, reads_only=True)
-        value = await self._session.transact(read_text, options, Footprint())
+        value = await self._session.transact(lambda txn: txn.get(name), options, Footprint())
         return of_kind(value, str, name) or ""
 
 

@@ -50,7 +50,6 @@ def with_replicas(
     The workload's own checkers do not see that operation.
 
     Args:
-        workload: the workload to extend.
         every_s: seconds between two such operations during the test; 0: none.
         recovery: the last comparison waits until the regions have recovered.
     """
@@ -115,11 +114,9 @@ class WithComparisons(msgspec.Struct, frozen=True, kw_only=True):
         """The workload's generator does not see comparisons."""
         if event.f != REPLICAS:
             generator = self.workload_generator.update(test, ctx, event)
-            return (
-                self
-                if generator is self.workload_generator
-                else msgspec.structs.replace(self, workload_generator=generator)
-            )
+            if generator is self.workload_generator:
+                return self
+            return msgspec.structs.replace(self, workload_generator=generator)
         if event.type == "invoke":
             return self
         due_ns = event.time_ns + self.every_ns
@@ -169,8 +166,7 @@ class FinalComparison(msgspec.Struct, frozen=True, kw_only=True):
             )
         if self.first is None:
             return self
-        first = self.first.update(test, ctx, event)
-        return msgspec.structs.replace(self, first=first)
+        return msgspec.structs.replace(self, first=self.first.update(test, ctx, event))
 
 
 class _Client:
@@ -197,10 +193,8 @@ class _Client:
             return await self.inner.invoke(op)
         session = await self._open_session(self._node)
         try:
-            arguments = (True,) if op.value else ()
-            return msgspec.structs.replace(
-                op, type="ok", value=await session.replicas(*arguments)
-            )
+            value = await (session.replicas(True) if op.value else session.replicas())
+            return msgspec.structs.replace(op, type="ok", value=value)
         finally:
             await session.close()
 
