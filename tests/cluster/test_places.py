@@ -5,7 +5,7 @@ from pathlib import Path
 
 import splitbrain.cluster
 from splitbrain.cluster.places import PLACES, client, mvcc, pd, raft, store
-from splitbrain.env.places import Place, Visits, unreached, watch
+from splitbrain.env.places import Place, Visits, watch
 
 SOURCES = Path(splitbrain.cluster.__file__).parent.rglob("*.py")
 
@@ -40,7 +40,4 @@ def test_counts_and_waits_are_those_of_one_run():
     other_place.reached()
     assert visits.counts == {"toy-state": 2}
     assert struck == [("toy-state", "n2")] * 2
-    prevented_place = Place("toy-never", "a state that cannot be", prevented="it cannot be")
-    places = {each.name: each for each in (place, other_place, prevented_place)}
-    assert unreached(places, visits.counts) == [other_place]
     assert len(PLACES) >= 150

@@ -10,6 +10,7 @@ import splitbrain
 from splitbrain.contracts.option import FIRST, Option, values_of
 from splitbrain.contracts.testbed import RunInfo, Site
 from splitbrain.contracts.topology import OPTIONS, SITE_DELAY_MS, replicas_of
+from splitbrain.env.places import Place, unreached
 from splitbrain.errors import RequestError
 
 OLD_PLUGIN = """
@@ -57,3 +58,10 @@ def test_untyped_options_of_a_plugin(workload: str, tmp_path: Path) -> None:
     assert splitbrain.run(workload, options=options, **settings).valid
     with pytest.raises(RequestError, match="key-life=never: a whole number"):
         splitbrain.run(workload, options={"key-life": "never"}, **settings)
+
+
+def test_unreached_leaves_out_reached_and_prevented_places() -> None:
+    reached, other = Place("toy-state", "a state"), Place("toy-other", "another state")
+    prevented = Place("toy-never", "a state that cannot be", prevented="it cannot be")
+    places = {each.name: each for each in (reached, other, prevented)}
+    assert unreached(places, {"toy-state": 2}) == [other]

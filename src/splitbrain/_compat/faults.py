@@ -37,12 +37,7 @@ from splitbrain.nemesis.custom import Action, FunctionFault, Observe, fault
 from splitbrain.nemesis.faults import ALL, partition
 from splitbrain.nemesis.ledger import Harm, Ledger
 from splitbrain.nemesis.packages import completion_of, fault_packages, injection_of
-from splitbrain.nemesis.rotation import (
-    MomentOptions,
-    Overrides,
-    PlannedFault,
-    Rotation,
-)
+from splitbrain.nemesis.rotation import MomentOptions, Overrides, PlannedFault, Rotation
 from splitbrain.runner.faults import bundled_faults, faults_of
 
 _PD_ROLES = ("pd-leader", "pd", "pds")

@@ -29,20 +29,12 @@ import msgspec
 from splitbrain.contracts.discovery import Table
 from splitbrain.contracts.fault import Fault
 from splitbrain.contracts.option import Option
-from splitbrain.contracts.shared_options import (
-    NO_CHECK,
-    RunOptions,
-)
+from splitbrain.contracts.shared_options import NO_CHECK, RunOptions
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import System, with_defaults
 from splitbrain.contracts.testbed import Substrate
 from splitbrain.contracts.workload import Workload
-from splitbrain.errors import (
-    PluginError,
-    RequestError,
-    SplitbrainError,
-    UnknownName,
-)
+from splitbrain.errors import PluginError, RequestError, SplitbrainError, UnknownName
 from splitbrain.runner.plugins import (
     FIRST,
     Factory,

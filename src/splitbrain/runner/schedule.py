@@ -41,11 +41,7 @@ from splitbrain.errors import (
 )
 from splitbrain.history.foreign_json import entries
 from splitbrain.history.text import read_utf8
-from splitbrain.nemesis.faults.partition import (
-    CLIENT,
-    ONE_WAY_SHAPES,
-    explicit_cut,
-)
+from splitbrain.nemesis.faults.partition import CLIENT, ONE_WAY_SHAPES, explicit_cut
 from splitbrain.nemesis.moments import MOMENT_PARAMETERS, can_strike, moments, names_of
 from splitbrain.results.runs import read_spec
 from splitbrain.runner.catalog import Catalog

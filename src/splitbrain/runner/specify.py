@@ -224,9 +224,7 @@ def faults_of(text: str) -> tuple[str, ...]:
     return ()
 
 
-def options_of(
-    assignments: Sequence[str] | Mapping[str, object],
-) -> dict[str, Scalar]:
+def options_of(assignments: Sequence[str] | Mapping[str, object]) -> dict[str, Scalar]:
     """The values of options; text that looks like a number or a boolean is converted.
 
     >>> options_of(["keys=3", "scale=0.5", "proxies=false", "read-from=leader"])

@@ -18,9 +18,7 @@ from splitbrain.errors import Definite
 from splitbrain.history.op import Op
 from splitbrain.workloads.clients import of_kind
 from splitbrain.workloads.durability import with_durability
-from splitbrain.workloads.keys import (
-    ReadShare,
-)
+from splitbrain.workloads.keys import ReadShare
 from splitbrain.workloads.txn_client import (
     Guarantee,
     TxnWorkloadOptions,

@@ -15,11 +15,7 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.workload import Workload
 from splitbrain.env.random import Stream
 from splitbrain.workloads.clients import KvClient
-from splitbrain.workloads.keys import (
-    FinalReads,
-    KeyWindow,
-    sliding_keys,
-)
+from splitbrain.workloads.keys import FinalReads, KeyWindow, sliding_keys
 
 
 class CasRegisterOptions(KeyWindow):

@@ -27,11 +27,7 @@ from splitbrain.errors import HarnessError, Undecodable
 from splitbrain.history.history import freeze
 from splitbrain.history.op import Op
 from splitbrain.workloads.clients import OpenRpc, Rpc, SessionClient
-from splitbrain.workloads.keys import (
-    ConvergenceOptions,
-    DrawOp,
-    ReadShare,
-)
+from splitbrain.workloads.keys import ConvergenceOptions, DrawOp, ReadShare
 
 
 class CrdtOptions(ReadShare, ConvergenceOptions):

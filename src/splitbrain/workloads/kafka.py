@@ -18,12 +18,7 @@ from splitbrain.env.random import Stream
 from splitbrain.errors import Definite, HarnessError, Undecodable, Undetermined
 from splitbrain.history.op import Op
 from splitbrain.workloads.clients import Rpc, SessionClient
-from splitbrain.workloads.keys import (
-    FinalReadsByAll,
-    KeyWindow,
-    ReadShare,
-    sliding_keys,
-)
+from splitbrain.workloads.keys import FinalReadsByAll, KeyWindow, ReadShare, sliding_keys
 
 
 class KafkaOptions(KeyWindow, ReadShare):

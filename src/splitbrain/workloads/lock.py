@@ -37,11 +37,7 @@ from splitbrain.workloads.txn_client import (
     steps,
     transactional,
 )
-from splitbrain.workloads.txn_keys import (
-    TxnWindow,
-    final_by_key,
-    sliding_txns,
-)
+from splitbrain.workloads.txn_keys import TxnWindow, final_by_key, sliding_txns
 
 
 class LockOptions(TxnWorkloadOptions, TxnWindow):

@@ -15,12 +15,7 @@ from splitbrain.contracts.workload import Txn, Workload
 from splitbrain.env.random import Stream
 from splitbrain.history.op import Op
 from splitbrain.workloads.durability import with_durability
-from splitbrain.workloads.txn_client import (
-    Guarantee,
-    TxnWorkloadOptions,
-    steps,
-    transactional,
-)
+from splitbrain.workloads.txn_client import Guarantee, TxnWorkloadOptions, steps, transactional
 from splitbrain.workloads.txn_keys import TxnWindow, final_by_key, sliding_txns
 
 

@@ -33,11 +33,7 @@ from splitbrain.workloads.txn_client import (
     steps,
     transactional,
 )
-from splitbrain.workloads.txn_keys import (
-    TxnWindow,
-    final_by_key,
-    sliding_txns,
-)
+from splitbrain.workloads.txn_keys import TxnWindow, final_by_key, sliding_txns
 
 
 class QueueOptions(TxnWorkloadOptions, TxnWindow):

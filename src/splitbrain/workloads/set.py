@@ -20,12 +20,7 @@ from splitbrain.errors import HarnessError
 from splitbrain.history.op import Op
 from splitbrain.workloads.clients import CONTENDED, CasOptions, SessionClient, change, of_kind
 from splitbrain.workloads.durability import with_catch_up
-from splitbrain.workloads.keys import (
-    FinalReadsByAll,
-    KeyWindow,
-    ReadShare,
-    sliding_keys,
-)
+from splitbrain.workloads.keys import FinalReadsByAll, KeyWindow, ReadShare, sliding_keys
 
 
 class SetReads(ReadShare):

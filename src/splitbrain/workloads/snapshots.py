@@ -33,10 +33,7 @@ from splitbrain.errors import HarnessError
 from splitbrain.harness.generator.transform import AdaptiveGenerator
 from splitbrain.history.op import Op
 from splitbrain.workloads.durability import with_durability
-from splitbrain.workloads.keys import (
-    ReadShare,
-    StalenessOptions,
-)
+from splitbrain.workloads.keys import ReadShare, StalenessOptions
 from splitbrain.workloads.long_fork import GroupOptions
 from splitbrain.workloads.txn_client import (
     Guarantee,

@@ -20,10 +20,7 @@ from splitbrain.contracts.generator import PENDING, Context, Emit, Generator, Of
 from splitbrain.contracts.option import MOST, option
 from splitbrain.env.random import Stream
 from splitbrain.history.op import Op
-from splitbrain.workloads.keys import (
-    Window,
-    hot_key_count,
-)
+from splitbrain.workloads.keys import Window, hot_key_count
 
 FINAL: Final = {"final": True}
 """The ``ext`` of final reads."""

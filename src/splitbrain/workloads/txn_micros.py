@@ -32,9 +32,7 @@ from splitbrain.contracts.workload import Transactions, Txn, Workload
 from splitbrain.env.random import Stream
 from splitbrain.history.op import Op
 from splitbrain.workloads.durability import with_durability
-from splitbrain.workloads.keys import (
-    ReadShare,
-)
+from splitbrain.workloads.keys import ReadShare
 from splitbrain.workloads.txn_client import (
     WITHOUT_LOCKS,
     Guarantee,

@@ -22,9 +22,7 @@ from splitbrain.errors import HarnessError
 from splitbrain.harness.generator import repeat
 from splitbrain.history.op import Op
 from splitbrain.workloads.clients import CONTENDED, CasOptions, SessionClient, change
-from splitbrain.workloads.keys import (
-    KeyCount,
-)
+from splitbrain.workloads.keys import KeyCount
 
 
 class UniqueIdsOptions(CasOptions, KeyCount):

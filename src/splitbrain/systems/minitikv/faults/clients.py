@@ -21,9 +21,7 @@ import msgspec
 
 from splitbrain.contracts.fault import Injection, Proof
 from splitbrain.env.random import Stream
-from splitbrain.systems.minitikv.faults.base import (
-    MinitikvFault,
-)
+from splitbrain.systems.minitikv.faults.base import MinitikvFault
 
 _COMMON_STEPS = ("before-prewrite", "after-prewrite")
 """Steps that every writing transaction reaches, whatever its commit path."""

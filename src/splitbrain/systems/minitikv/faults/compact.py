@@ -8,9 +8,7 @@ from typing import Any
 
 from splitbrain.contracts.fault import Injection, Proof
 from splitbrain.env.random import Stream
-from splitbrain.systems.minitikv.faults.base import (
-    AdminActionFault,
-)
+from splitbrain.systems.minitikv.faults.base import AdminActionFault
 
 
 class Compact(AdminActionFault):

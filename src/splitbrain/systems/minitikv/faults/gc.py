@@ -14,9 +14,7 @@ from typing import Any
 from splitbrain.contracts.fault import Injection, Proof
 from splitbrain.env.random import Stream
 from splitbrain.errors import Definite
-from splitbrain.systems.minitikv.faults.base import (
-    AdminActionFault,
-)
+from splitbrain.systems.minitikv.faults.base import AdminActionFault
 
 Reports = Mapping[str, Mapping[str, Any]]
 """The garbage collector's status on each store that has regions."""

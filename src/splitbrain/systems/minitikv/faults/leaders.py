@@ -9,11 +9,7 @@ from splitbrain.contracts.fault import Injection, Proof
 from splitbrain.env.random import Stream
 from splitbrain.nemesis.base import gather_in_order
 from splitbrain.systems.minitikv.faults import cluster_view
-from splitbrain.systems.minitikv.faults.base import (
-    HAND_OVER,
-    AdminActionFault,
-    RegionFault,
-)
+from splitbrain.systems.minitikv.faults.base import HAND_OVER, AdminActionFault, RegionFault
 from splitbrain.systems.minitikv.faults.cluster_view import Region
 
 

@@ -16,10 +16,7 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import System
 from splitbrain.env.random import Stream
 from splitbrain.systems.minitikv.faults import cluster_view
-from splitbrain.systems.minitikv.faults.base import (
-    NEW_MEMBERS,
-    RegionFault,
-)
+from splitbrain.systems.minitikv.faults.base import NEW_MEMBERS, RegionFault
 from splitbrain.systems.minitikv.faults.cluster_view import Region
 from splitbrain.systems.minitikv.node_roles import has_pd
 

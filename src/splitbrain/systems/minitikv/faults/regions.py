@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from os.path import commonprefix
 from typing import ClassVar
 
 from splitbrain.cluster.mvcc.codec import decode_key, encode_key
@@ -56,9 +55,10 @@ def key_between(
         low, high = (
             decode_key(bound) if encoded and bound else bound for bound in (start, end)
         )
-        common_prefix = commonprefix([low, high])
-        suffix = _between(low[len(common_prefix) :], high[len(common_prefix) :], share)
-        raw_key = common_prefix + bytes(min(byte, 0x7F) for byte in suffix).rstrip(b"\0")
+        pairs = enumerate(zip(low, high, strict=False))
+        common = next((n for n, (a, b) in pairs if a != b), min(len(low), len(high)))
+        suffix = _between(low[common:], high[common:], share)
+        raw_key = low[:common] + bytes(min(byte, 0x7F) for byte in suffix).rstrip(b"\0")
         key = encode_key(raw_key) if encoded else raw_key
     return key if start < key and (not end or key < end) else None
 

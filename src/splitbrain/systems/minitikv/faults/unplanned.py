@@ -16,12 +16,7 @@ from splitbrain.cluster.mvcc.codec import decode_key
 from splitbrain.contracts.fault import Injection, Proof
 from splitbrain.env.random import Stream
 from splitbrain.systems.minitikv.faults import cluster_view
-from splitbrain.systems.minitikv.faults.base import (
-    MERGE,
-    NEW_MEMBERS,
-    SPLIT,
-    RegionFault,
-)
+from splitbrain.systems.minitikv.faults.base import MERGE, NEW_MEMBERS, SPLIT, RegionFault
 from splitbrain.systems.minitikv.faults.cluster_view import Region
 from splitbrain.systems.minitikv.faults.regions import key_between, neighbours_of
 

@@ -38,9 +38,7 @@ from splitbrain.errors import Definite, HarnessError, Undecodable
 from splitbrain.history.op import Op
 from splitbrain.systems.minitikv.checkers.edge import AGE, EdgeChecker
 from splitbrain.workloads.clients import SessionClient, of_kind
-from splitbrain.workloads.keys import (
-    ReadShare,
-)
+from splitbrain.workloads.keys import ReadShare
 from splitbrain.workloads.txn_client import Guarantee, TxnWorkloadOptions, read, txn_options
 from splitbrain.workloads.txn_keys import FINAL, TxnWindow, final_by_key, sliding_txns
 
