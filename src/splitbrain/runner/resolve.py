@@ -79,9 +79,7 @@ def resolve(spec: TestSpec, catalog: Catalog) -> Test:
     substrate = make_substrate(spec, catalog)
     wanted_kinds = _wanted_kinds(spec, faults)
     fault_model = fault_model_of(system, spec)
-    available, reasons = abilities(
-        catalog, substrate, excluded_faults(spec, system, substrate), fault_model
-    )
+    available, reasons = abilities_of(spec, system, substrate, catalog)
     _refuse_impossible(spec, faults, available, reasons)
     requirements.refuse_impossible_words(spec, available, reasons)
     client_nodes = tuple(system.client_nodes(spec))
@@ -262,7 +260,7 @@ def abilities(
 
     Args:
         catalog: a kind that none of its nemeses has is never possible.
-        excluded: kinds that the test itself excludes, see ``excluded_faults``, with the reasons.
+        excluded: kinds that the test itself excludes, with the reasons.
         model: the system's fault model.  Kinds in it that damage data need partitions, as the damaged
             node is isolated.
     """
@@ -286,16 +284,16 @@ def abilities(
     }
 
 
-def excluded_faults(
-    spec: TestSpec, system: System, substrate: Substrate
-) -> Mapping[Fault, str]:
-    """Faults of the substrate that a test's settings exclude, and how to make them possible."""
+def abilities_of(
+    spec: TestSpec, system: System, substrate: Substrate, catalog: Catalog
+) -> tuple[frozenset[Fault], Mapping[Fault, str]]:
+    """The ``abilities`` of one test, without the faults that its system and its settings exclude."""
     excluded = {**substrate.impossible(spec), **system.impossible(spec)}
     if system.needs_mounts:
         why_no_mounts = getattr(substrate, "why_no_mounts", lambda _: _NO_MOUNTS)
         if (reason := why_no_mounts(spec)) is not None:
             excluded = {**dict.fromkeys(DISK_FAULTS | {Fault.POWER}, reason), **excluded}
-    return excluded
+    return abilities(catalog, substrate, excluded, fault_model_of(system, spec))
 
 
 def inside_model(
@@ -314,12 +312,8 @@ def inside_model(
         system: the spec's system, if it exists already.
     """
     system = system or make_system(spec, catalog)
-    substrate = make_substrate(spec, catalog)
-    fault_model = fault_model_of(system, spec)
-    available, _ = abilities(
-        catalog, substrate, excluded_faults(spec, system, substrate), fault_model
-    )
-    inside_kinds = available & frozenset(fault_model)
+    available, _ = abilities_of(spec, system, make_substrate(spec, catalog), catalog)
+    inside_kinds = available & frozenset(fault_model_of(system, spec))
     if len(spec.nodes) == 1:
         inside_kinds -= BETWEEN_NODES
     if packages is None:

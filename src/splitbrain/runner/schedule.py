@@ -29,7 +29,7 @@ import msgspec
 import splitbrain
 from splitbrain.contracts.fault import Fault
 from splitbrain.contracts.spec import LeftOut, ScheduledFault, TestSpec
-from splitbrain.contracts.system import System, fault_model_of
+from splitbrain.contracts.system import System
 from splitbrain.contracts.test import Test
 from splitbrain.env.nesting import limit_depth, refuse_deep_nesting
 from splitbrain.errors import (
@@ -46,7 +46,7 @@ from splitbrain.nemesis.moments import MOMENT_PARAMETERS, can_strike, moments, n
 from splitbrain.results.runs import read_spec
 from splitbrain.runner.catalog import Catalog
 from splitbrain.runner.faults import MIN_NODES, fault_name, faults_of, roles_and_shapes
-from splitbrain.runner.resolve import abilities, excluded_faults
+from splitbrain.runner.resolve import abilities_of
 
 
 class Entry(msgspec.Struct, frozen=True, kw_only=True):
@@ -256,12 +256,7 @@ def fit_schedule(
     can_wait = can_strike(test.system, test.substrate)
     if not can_wait:
         schedule = _at_known_times(schedule)
-    possible_kinds, missing_reasons = abilities(
-        catalog,
-        test.substrate,
-        excluded_faults(spec, test.system, test.substrate),
-        fault_model_of(test.system, spec),
-    )
+    possible_kinds, missing_reasons = abilities_of(spec, test.system, test.substrate, catalog)
     kept: list[ScheduledFault] = []
     left_out: list[tuple[Entry, LeftOut]] = []
     omitted_ids: set[str] = set()
