@@ -40,7 +40,6 @@ def find_contradictions(history: History, *, transactions: bool) -> tuple[str, .
     """Reject a history that contradicts itself; returns notes, of which there are currently none.
 
     Args:
-        history: of the operations of clients.
         transactions: whether their values are lists of micro-operations.
 
     Raises:

@@ -67,7 +67,6 @@ def read_edn(path: str | os.PathLike[str], *, independent: bool = False) -> Hist
     """Read a Jepsen or Knossos history, with the events in the order of the file.
 
     Args:
-        path: the file.
         independent: whether the value of each client operation is ``[key value]``, even without
             ``:independent true`` in the file.
 

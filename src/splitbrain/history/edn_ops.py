@@ -160,7 +160,6 @@ def value_text(value: Any, *, txn: bool = False) -> str:
     """A JSON-able value as EDN, with the keys of maps as in Clojure.
 
     Args:
-        value: the value.
         txn: whether its elements are micro-operations, whose functions are keywords.
 
     >>> value_text({"from": 0, "to": "a", "1": None, "a b": [True]})
@@ -302,9 +301,8 @@ def op_of_value(
         ext=_ext(map_, fields, was_tuple),
     )
     entries = {edn_text(name): edn_text(item) for name, item in map_.pairs}
-    return (
-        op if map_ is value and entries == fields_of_op(op) else _with_text(op, edn_text(value))
-    )
+    is_canonical = map_ is value and entries == fields_of_op(op)
+    return op if is_canonical else _with_text(op, edn_text(value))
 
 
 def _fields(value: EdnMap | Tagged) -> dict[str, Any]:

@@ -113,9 +113,7 @@ def _operations_in(document: Any, path: str | os.PathLike[str]) -> list[Any]:
     """The operations of a file that is one JSON value."""
     if isinstance(document, list):
         return document
-    if not isinstance(document, dict) or not document.keys().isdisjoint(
-        ("process", "type", "f")
-    ):
+    if not isinstance(document, dict) or document.keys() & {"process", "type", "f"}:
         return [document]
     for name in _HISTORY_FIELDS:
         if isinstance(document.get(name), list):
@@ -292,9 +290,8 @@ def find_time_field(event: Mapping[str, Any]) -> str | None:
         (name for name in ("time_ns", "time") if event.get(name) not in (None, "")), None
     )
     if field is not None:
-        return (
-            field if isinstance(event[field], str) and _DATE.fullmatch(event[field]) else None
-        )
+        is_date = isinstance(event[field], str) and _DATE.fullmatch(event[field])
+        return field if is_date else None
     return next((name for name in event if _TIME_FIELD.fullmatch(name)), None)
 
 
@@ -338,9 +335,8 @@ def _times_and_unit(name: str, values: Sequence[Any]) -> tuple[Sequence[int], st
         if _EPOCH_RANGE_NS[0] <= low * unit <= high * unit <= _EPOCH_RANGE_NS[1]:
             return _in_nanoseconds(numbers, unit), f"in {unit_name} since 1970"
     unit = 1 if all(type(number) is int for number in numbers) else 10**9
-    return _in_nanoseconds(
-        numbers, unit
-    ), f"whose unit is not known; they are shown as {_UNIT_NAMES[unit]}"
+    note = f"whose unit is not known; they are shown as {_UNIT_NAMES[unit]}"
+    return _in_nanoseconds(numbers, unit), note
 
 
 def _in_nanoseconds(numbers: Sequence[int | float], unit: int) -> Sequence[int]:

@@ -63,7 +63,6 @@ class Recorded(msgspec.Struct, frozen=True, kw_only=True):
     """A history, and what its format says about it.
 
     Attributes:
-        format: one of FORMATS.
         model: the model, if the format determines it.
         options: for that model: ``initial``, ``level``, and ``nil_reads`` (EDN: ``wildcard``,
             Knossos's meaning of an ok read of nil; use ``value`` for histories that splitbrain wrote).
@@ -130,7 +129,6 @@ def read(
     """Read a history file, which may be a pipe or be compressed with gzip.
 
     Args:
-        path: the file.
         format: one of FORMATS, or ``auto``.
         independent: whether values are ``[key value]``; None: decided by the invocations of reads.
 
@@ -139,7 +137,21 @@ def read(
         MalformedFile: the file does not have that format.
     """
     with refuse_deep_nesting(path), plain_file(path) as file:
-        return _read(file, recognise(file) if format == "auto" else format, independent)
+        format_ = recognise(file) if format == "auto" else format
+        if format_ not in _FORMAT_TABLE:
+            raise UnknownName("format", format_, FORMATS)
+        settled = order_events(_gather(file, format_, independent))
+    if format_ == PLUME:
+        settled = without_real_time(settled)
+    _, model, options = _FORMAT_TABLE[format_]
+    return Recorded(
+        history=settled.history,
+        format=format_,
+        model=model,
+        options=options,
+        notes=settled.notes,
+        settled=settled,
+    )
 
 
 def line_of(
@@ -157,23 +169,6 @@ def line_of(
 
 def _without_index(op: Op) -> Op:
     return msgspec.structs.replace(op, index=-1, ext=None)
-
-
-def _read(path: str | os.PathLike[str], format_: str, independent: bool | None) -> Recorded:
-    if format_ not in _FORMAT_TABLE:
-        raise UnknownName("format", format_, FORMATS)
-    _, model, options = _FORMAT_TABLE[format_]
-    settled = order_events(_gather(path, format_, independent))
-    if format_ == PLUME:
-        settled = without_real_time(settled)
-    return Recorded(
-        history=settled.history,
-        format=format_,
-        model=model,
-        options=options,
-        notes=settled.notes,
-        settled=settled,
-    )
 
 
 def _gather(path: str | os.PathLike[str], format_: str, independent: bool | None) -> FileEvents:

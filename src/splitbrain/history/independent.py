@@ -37,7 +37,6 @@ def split_tuples(source: FileEvents, *, recognised: bool = False) -> FileEvents:
     """The same events, with the keys split off from the values.
 
     Args:
-        source: the events.
         recognised: the user did not say that values are tuples, but reads are invoked with a key.
 
     Raises:
@@ -88,16 +87,12 @@ def recognise_tuples(source: FileEvents) -> bool:
     vectors = [
         i for i, op in enumerate(ops) if type(op.value) is list and _is_keyless_invocation(op)
     ]
-    tuple_position = next(
-        (i for i in vectors if _is_tuple(ops[i].f, ops[i].value)),
-        None,
-    )
+    tuple_position = next((i for i in vectors if _is_tuple(ops[i].f, ops[i].value)), None)
     if tuple_position is None and not (vectors and _repeats_keys(ops)):
         return False
     invocations = (i for i, op in enumerate(ops) if _is_keyless_invocation(op))
     plain_position = next(
-        (i for i in invocations if _is_tuple(ops[i].f, ops[i].value) is False),
-        None,
+        (i for i in invocations if _is_tuple(ops[i].f, ops[i].value) is False), None
     )
     if plain_position is None or tuple_position is None:
         return plain_position is None
