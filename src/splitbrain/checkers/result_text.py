@@ -7,10 +7,11 @@ from typing import Any, Final
 
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Anomaly, Result
 from splitbrain.errors import BadOperation
-from splitbrain.history.history import Frozen, History
+from splitbrain.history.history import Frozen, History, freeze
 from splitbrain.history.op import Op
 
 LISTED_MAX: Final = 50
+_EXCERPT_MAX: Final = 80
 
 
 def show(value: Any) -> str:
@@ -22,6 +23,12 @@ def show(value: Any) -> str:
     if isinstance(value, str):
         return f'"{value if len(value) <= 40 else value[:18] + "..." + value[-18:]}"'
     return "nil" if value is None else str(value)
+
+
+def excerpt(value: Any) -> str:
+    """A value of a history as short text for a message."""
+    text = show(freeze(value))
+    return text if len(text) <= _EXCERPT_MAX else f"{text[:_EXCERPT_MAX]}..."
 
 
 def key_prefix(key: Any) -> str:

@@ -18,14 +18,14 @@ from splitbrain.checkers.file_models.base import (
     FileModel,
     allows,
     bad_value,
-    excerpt,
     is_integer,
+    is_name,
     is_whole_number,
     require_no_argument,
     require_no_result,
     unless_unobserved,
 )
-from splitbrain.checkers.result_text import acknowledged
+from splitbrain.checkers.result_text import acknowledged, excerpt
 from splitbrain.checkers.verdict import Result
 from splitbrain.errors import RequestError
 from splitbrain.history.history import History
@@ -86,7 +86,7 @@ class Bank(FileModel):
             isinstance(value, Mapping)
             and value.keys() == {"from", "to", "amount"}
             and is_whole_number(value["amount"])
-            and all(type(value[side]) in (int, str) for side in ("from", "to"))
+            and all(is_name(value[side]) for side in ("from", "to"))
         ):
             raise bad_value(invoke, "a map of two accounts, from and to, and an integer amount")
         if self._accounts is not None and not self._accounts.issuperset(_accounts_of(invoke)):

@@ -14,21 +14,21 @@ from splitbrain.checkers.convergence import healed_ns
 from splitbrain.checkers.isolation.levels import level_of, weaker
 from splitbrain.checkers.result_text import (
     LISTED_MAX,
+    excerpt,
     key_prefix,
-    show,
     total_stats,
     unknown,
     unknown_function,
 )
 from splitbrain.checkers.verdict import VALID, Result, worst
 from splitbrain.errors import BadOperation
+from splitbrain.history.contradictions import with_replaced
 from splitbrain.history.history import UNPAIRED_EVENTS, History, freeze
 from splitbrain.history.op import NEMESIS, Op
 
 _HARNESS_FUNCTIONS: Final = ("dump", "replicas")
 """Operations with which a run inspects the stores; only the run's own checkers can use them."""
 _NOTES_MAX: Final = 10
-_EXCERPT_MAX: Final = 80
 
 
 class Context:
@@ -92,7 +92,7 @@ class FileModel:
             history = history.filter(lambda op: op.process == NEMESIS or op.f not in skipped)
             names = " and ".join(skipped)
             context.notes.append(f"the harness's own operations ({names}) are not checked")
-        history = rewritten(history, self._translate(history))
+        history = with_replaced(history, self._translate(history))
         if has_keys and not self.handles_keys:
             parts = history.by_key().items()
             result = _merge({key: self._check(part, context) for key, part in parts}, context)
@@ -141,12 +141,6 @@ def _merge(results: Mapping[Any, Result], context: Context) -> Result:
     return msgspec.structs.replace(decider, summary=summary, anomalies=listed, stats=stats)
 
 
-def excerpt(value: Any) -> str:
-    """A value as short text for a message."""
-    text = show(freeze(value))
-    return text if len(text) <= _EXCERPT_MAX else f"{text[:_EXCERPT_MAX]}..."
-
-
 def bad_value(op: Op, expected: str, field: str = "value") -> BadOperation:
     """The error for a field of an event that is not what the model expects."""
     event = "invocation" if op.type == "invoke" else f"{op.type} completion"
@@ -181,6 +175,11 @@ def is_integer(value: Any) -> TypeGuard[int]:
     return type(value) is int
 
 
+def is_name(value: Any) -> bool:
+    """Whether a value can name a key or an account: an integer or text."""
+    return type(value) in (int, str)
+
+
 def is_whole_number(value: Any) -> bool:
     """Whether a value is an integer, or a number such as 5.0 that is exactly one."""
     return is_integer(value) or (
@@ -202,14 +201,6 @@ def has_flag(name: str, invoke: Op, end: Op | None) -> bool:
         if value:
             return True
     return False
-
-
-def rewritten(history: History, changed: Mapping[int, Op]) -> History:
-    """A history or view with some events replaced, by index."""
-    if not changed:
-        return history
-    indexes = {op.index for op in history}
-    return history.whole.with_ops(changed).filter(lambda op: op.index in indexes)
 
 
 def unless_unobserved(result: Result, observations: int, problem: str) -> Result:

@@ -12,6 +12,7 @@ from splitbrain.checkers.file_models.base import (
     allows,
     bad_value,
     is_integer,
+    is_name,
     is_pair,
     require_no_argument,
     require_no_result,
@@ -19,21 +20,32 @@ from splitbrain.checkers.file_models.base import (
 )
 from splitbrain.checkers.monotonic import MonotonicChecker
 from splitbrain.checkers.snapshots import SnapshotChecker, VersionedChecker
-from splitbrain.checkers.verdict import Result
+from splitbrain.checkers.verdict import Checker, Result
 from splitbrain.checkers.write_skew import WriteSkewChecker
 from splitbrain.history.history import History
 from splitbrain.history.op import Op
 
 
-class _Invariant(FileModel):
+def _require_plain_key(invoke: Op) -> None:
+    if invoke.key is not None and not is_name(invoke.key):
+        raise bad_value(invoke, "an integer or text", "key")
+
+
+class _ReadInvariant(FileModel):
+    """An invariant that each read must satisfy by itself."""
+
     handles_keys = True
+    _checker: Checker
 
-    def _require_plain_key(self, invoke: Op) -> None:
-        if invoke.key is not None and type(invoke.key) not in (int, str):
-            raise bad_value(invoke, "an integer or text", "key")
+    def _check(self, history: History, context: Context) -> Result:
+        context.notes.append(
+            "reads are only checked for the invariant, not compared with writes"
+        )
+        result = self._checker.check(history, {}, context.budget)
+        return unless_unobserved(result, result.stats["reads"], "no read succeeded")
 
 
-class WriteSkew(_Invariant):
+class WriteSkew(_ReadInvariant):
     """No read shows both members of a pair switched off.
 
     Args:
@@ -56,15 +68,8 @@ class WriteSkew(_Invariant):
         if ok and not (is_pair(ok.value) and all(isinstance(on, bool) for on in ok.value)):
             raise bad_value(ok, "two booleans")
 
-    def _check(self, history: History, context: Context) -> Result:
-        context.notes.append(
-            "reads are only checked for the invariant, not compared with writes"
-        )
-        result = self._checker.check(history, {}, context.budget)
-        return unless_unobserved(result, result.stats["reads"], "no read succeeded")
 
-
-class SnapshotReads(_Invariant):
+class SnapshotReads(_ReadInvariant):
     """Keys that are written together have equal values in every read.
 
     Args:
@@ -89,23 +94,17 @@ class SnapshotReads(_Invariant):
         ):
             raise bad_value(ok, "a list of passes, each a list with the value of every key")
 
-    def _check(self, history: History, context: Context) -> Result:
-        context.notes.append(
-            "reads are only checked for the invariant, not compared with writes"
-        )
-        result = self._checker.check(history, {}, context.budget)
-        return unless_unobserved(result, result.stats["reads"], "no read succeeded")
 
-
-class Versioned(_Invariant):
+class Versioned(FileModel):
     """Reads of a key at the same timestamp return the same value."""
 
     noun = "versioned"
     functions = ("write", "read", "read-at")
     has_structured_values = True
+    handles_keys = True
 
     def _validate(self, invoke: Op, ok: Op | None) -> None:
-        self._require_plain_key(invoke)
+        _require_plain_key(invoke)
         if invoke.f == "write":
             require_no_result(invoke, ok)
         elif invoke.f == "read":
@@ -121,7 +120,7 @@ class Versioned(_Invariant):
         return unless_unobserved(result, result.stats["reads"], "no read-at succeeded")
 
 
-class Monotonic(_Invariant):
+class Monotonic(FileModel):
     """The results of increments ascend with real time and with commit timestamps.
 
     Args:
@@ -130,12 +129,13 @@ class Monotonic(_Invariant):
 
     noun = "monotonic"
     functions = ("inc", "read", "timestamp")
+    handles_keys = True
 
     def __init__(self, level: str | None = None) -> None:
         self._checker = MonotonicChecker(lawful=allows(level, "update-atomic"))
 
     def _validate(self, invoke: Op, ok: Op | None) -> None:
-        self._require_plain_key(invoke)
+        _require_plain_key(invoke)
         require_no_argument(invoke, ok)
         if ok is None:
             return

@@ -21,15 +21,16 @@ from splitbrain.checkers.file_models.base import (
     Context,
     FileModel,
     bad_value,
-    excerpt,
     has_flag,
     is_integer,
+    is_name,
     is_pair,
     require_no_argument,
     require_no_result,
     unless_unobserved,
 )
 from splitbrain.checkers.log import Log, Poll, Send, check_logs, logs_of_run
+from splitbrain.checkers.result_text import excerpt
 from splitbrain.checkers.verdict import Result
 from splitbrain.errors import BadOperation
 from splitbrain.history.history import History, freeze
@@ -57,7 +58,7 @@ class Kafka(FileModel):
             _validate_micros(invoke, ok)
         elif invoke.f in _CONSUMER_FUNCTIONS:
             keys = invoke.value
-            if keys is not None and not (isinstance(keys, list) and all(map(_is_key, keys))):
+            if keys is not None and not (isinstance(keys, list) and all(map(is_name, keys))):
                 raise bad_value(invoke, "a list of keys")
             require_no_result(invoke, ok)
         elif invoke.f == "read":
@@ -76,10 +77,6 @@ class Kafka(FileModel):
             _require_distinct_messages(log)
         result = check_logs(logs)
         return unless_unobserved(result, result.stats["polled"], "no poll returned a message")
-
-
-def _is_key(value: Any) -> bool:
-    return type(value) in (int, str)
 
 
 def _is_record(value: Any) -> bool:
@@ -121,11 +118,9 @@ def _validate_micros(invoke: Op, ok: Op | None) -> None:
 def _is_request(micro: Any, f: str) -> bool:
     if not isinstance(micro, list) or not micro or micro[0] not in _KINDS[f]:
         return False
-    return (
-        len(micro) == 3 and _is_key(micro[1])
-        if micro[0] == "send"
-        else micro[1:] in ([], [None])
-    )
+    if micro[0] == "send":
+        return len(micro) == 3 and is_name(micro[1])
+    return micro[1:] in ([], [None])
 
 
 def _are_results(requests: list[Any], results: Any) -> bool:

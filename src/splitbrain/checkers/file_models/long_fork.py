@@ -20,16 +20,17 @@ from splitbrain.checkers.file_models.base import (
     FileModel,
     allows,
     bad_value,
-    excerpt,
+    is_name,
     is_pair,
     require_no_argument,
     require_no_result,
-    rewritten,
     unless_unobserved,
 )
 from splitbrain.checkers.long_fork import LongForkChecker, written
+from splitbrain.checkers.result_text import excerpt
 from splitbrain.checkers.verdict import Result
 from splitbrain.errors import BadOperation
+from splitbrain.history.contradictions import with_replaced
 from splitbrain.history.history import History, freeze
 from splitbrain.history.op import Op
 
@@ -54,7 +55,7 @@ class LongFork(FileModel):
     def _validate(self, invoke: Op, ok: Op | None) -> None:
         if _is_transaction(invoke, ok):
             _validate_transaction(invoke, ok)
-        elif invoke.f == "write" and _is_name(invoke.value):
+        elif invoke.f == "write" and is_name(invoke.value):
             require_no_result(invoke, ok)
         elif invoke.f == "read":
             require_no_argument(invoke, ok)
@@ -69,14 +70,10 @@ class LongFork(FileModel):
         operations = [
             (*_in_run_form(invoke, end), invoke, end) for invoke, end in history.invocations()
         ]
-        groups = self._groups(
-            [
-                (invoke.key, value, end)
-                for f, value, invoke, end in operations
-                if f == "read" and end
-            ],
-            context,
-        )
+        reads = [
+            (op.key, value, end) for f, value, op, end in operations if f == "read" and end
+        ]
+        groups = self._groups(reads, context)
         changed: dict[int, Op] = {}
         values: dict[Any, Any] = {}
         for f, value, invoke, end in operations:
@@ -97,7 +94,7 @@ class LongFork(FileModel):
             for op in (invoke, end) if end else (invoke,):
                 changed[op.index] = msgspec.structs.replace(op, f=f, key=key, value=value)
         checker = LongForkChecker(lawful=self._allows_forks)
-        result = checker.check(rewritten(history, changed), {}, context.budget)
+        result = checker.check(with_replaced(history, changed), {}, context.budget)
         return unless_unobserved(result, result.stats["reads"], "no read succeeded")
 
     def _groups(self, reads: Sequence[tuple[Any, Any, Op]], context: Context) -> dict[Any, Any]:
@@ -130,14 +127,10 @@ class LongFork(FileModel):
         return groups
 
 
-def _is_name(value: Any) -> bool:
-    return type(value) in (int, str)
-
-
 def _are_distinct_pairs(value: Any) -> bool:
     return (
         isinstance(value, list)
-        and all(is_pair(pair) and _is_name(pair[0]) for pair in value)
+        and all(is_pair(pair) and is_name(pair[0]) for pair in value)
         and 0 < len(value) == len({pair[0] for pair in value})
     )
 

@@ -22,17 +22,16 @@ from splitbrain.checkers.file_models.base import (
     Context,
     FileModel,
     bad_value,
-    excerpt,
     is_integer,
     require_no_argument,
     require_no_result,
-    rewritten,
     unless_unobserved,
 )
 from splitbrain.checkers.queue import NEVER, TAKEN, checker_of_promise
-from splitbrain.checkers.result_text import show, unknown
+from splitbrain.checkers.result_text import excerpt, show, unknown
 from splitbrain.checkers.verdict import VALID, Result
 from splitbrain.errors import BadOperation
+from splitbrain.history.contradictions import with_replaced
 from splitbrain.history.history import History, freeze
 from splitbrain.history.op import Op
 
@@ -86,7 +85,7 @@ class TotalQueue(FileModel):
             operations = list(part.invocations())
             changed |= _with_distinct_elements(operations, in_order=self._promise == "fifo")
             changed |= _last_empty_dequeues(operations, context)
-        history = rewritten(history, changed)
+        history = with_replaced(history, changed)
         result = self._checker.check(history, {}, context.budget)
         stats = result.stats
         if self._promise is None:

@@ -94,7 +94,6 @@ class LinearizableChecker:
 
     Args:
         model: a model, or the name of one.
-        engine: one of ENGINES.
         key_seconds: most time for one attempt at a key, if less than its share of the budget.
         witness: if the history is valid, show an order of each key in ``stats["witness"]``.
         order: the field of completions by which the server tells the order, such as ``revision``; by
@@ -206,9 +205,8 @@ class LinearizableChecker:
 
     def decide_instants(self, history: History, budget: Budget) -> tuple[str, Any]:
         """Whether some order of simultaneous events explains a file; see ``coarse_clocks``."""
-        from splitbrain.checkers.linearizable.coarse_clocks import (
-            decide_instants,
-        )  # loads numpy
+        # This module loads numpy.
+        from splitbrain.checkers.linearizable.coarse_clocks import decide_instants
 
         def run(model: Model) -> tuple[str, Any]:
             return decide_instants(*_prepared(history, model, self.order, is_file=True), budget)
@@ -280,10 +278,8 @@ def _why_unknown(keys: _Keys, requested_order: str | None) -> tuple[str, str] | 
         )
     if keys.operations and not keys.is_observed:
         what = "a fence" if model.name == "fenced-lock" else f"the state of the {model.name}"
-        return (
-            "vacuous",
-            f"no operation that succeeded observed {what}, so nothing could be checked",
-        )
+        text = f"no operation that succeeded observed {what}, so nothing could be checked"
+        return "vacuous", text
     return None
 
 
@@ -314,7 +310,7 @@ class _Keys:
         misordered: key -> how versions contradict its operations, unless it is broken.
         operations: number of calls of all keys that were tried.
         was_stopped: whether the budget ended the check from outside; decided keys stay decided.
-        keep_orders: keep ``order``, too.
+        keep_orders: whether outcomes keep their ``order``.
         order_field: the field that has versions, see ``version_order``.
         order_unchecked: number of keys whose versions were not decided.
         versions_used: number of calls whose version counts.
@@ -516,7 +512,10 @@ def decide(
         raise RequestError(f"engine jit does not know model {model.name}; use --engine auto")
     if engine == "auto":
         engine = "jit" if register else "wgl"
-    return _search(engine, calls, model, budget, steps_max)
+    try:
+        return SEARCHES[engine](calls, model, budget, steps_max)
+    except OverflowError:  # too many equal calls of unknown outcome
+        return Outcome(verdict=UNKNOWN, engine=engine, why="memory")
 
 
 def _distinct(
@@ -524,20 +523,10 @@ def _distinct(
 ) -> Outcome | None:
     if model.family in (None, "register"):
         return None
-    from splitbrain.checkers.linearizable.distinct import (
-        check_distinct,
-    )  # registers start sooner
+    # Imported here, so that checks of registers start sooner.
+    from splitbrain.checkers.linearizable.distinct import check_distinct
 
     return check_distinct(calls, model, budget, steps_max)
-
-
-def _search(
-    engine: str, calls: Calls, model: Model, budget: Budget, steps_max: int | None = None
-) -> Outcome:
-    try:
-        return SEARCHES[engine](calls, model, budget, steps_max)
-    except OverflowError:  # too many equal calls of unknown outcome
-        return Outcome(verdict=UNKNOWN, engine=engine, why="memory")
 
 
 def _model_by_name(model: str) -> Model:
@@ -603,9 +592,7 @@ def observes_state(calls: Calls, model: Model) -> bool:
         return any(map(observes, actions))
     try:
         return _custom_model_observes(list(actions), model)
-    except (
-        RequestError
-    ):  # the model does not expect an action in some state, so it depends on it
+    except RequestError:  # the model rejects an action in some state, so it depends on it
         return True
 
 

@@ -37,8 +37,6 @@ def decide_instants(history: History, model: Model, budget: Budget) -> tuple[str
 
     Args:
         history: operations overlap in it wherever they may have overlapped.
-        model: of each key.
-        budget: for all keys.
     """
     orders = []
     for key, part in sorted(model.split(history).items(), key=lambda item: len(item[1])):

@@ -133,8 +133,7 @@ class Frontier:
         """Keep a configuration unless another one dominates it; returns whether it was kept.
 
         Args:
-            key: the configuration.
-            used: its packed counts.
+            used: the packed counts of the crashed calls that it used.
             blind: mask of all open writes and appends; the same in all calls.
         """
         state, done, free = key

@@ -38,11 +38,8 @@ from splitbrain.checkers.linearizable.classify import classify, contradiction
 from splitbrain.checkers.linearizable.jit import check_jit, reachable_values, useful_crashed
 from splitbrain.checkers.linearizable.longest_order import calls_until
 from splitbrain.checkers.linearizable.model import OBSERVING, Model
-from splitbrain.checkers.linearizable.possible_states import (
-    possible_states,
-    why_not,
-)
-from splitbrain.checkers.linearizable.prepare import OPEN, Call, Calls, Outcome
+from splitbrain.checkers.linearizable.possible_states import possible_states, why_not
+from splitbrain.checkers.linearizable.prepare import OPEN, Call, Calls, Outcome, renumbered
 from splitbrain.checkers.result_text import key_prefix, show
 from splitbrain.checkers.verdict import INVALID, Anomaly
 from splitbrain.history.history import History
@@ -166,7 +163,6 @@ def states_picture(
         calls: of the object, numbered in order; or the few.
         few: the calls to which they were shrunk, with numbers of their own.
         shown: the calls that a reader sees; the failing call must be one of them.
-        model: the object.
         budget: at most STATES_SECONDS of it are used.
     """
     budget = budget.part(STATES_SECONDS)
@@ -365,9 +361,3 @@ class _Shrinker:
                 dropped_begins = set(observations[start : start + size])
                 self.try_fewer(call for call in self.calls if call.begin not in dropped_begins)
             size //= 2
-
-
-def renumbered(calls: Iterable[Call]) -> Calls:
-    return tuple(
-        msgspec.structs.replace(call, number=number) for number, call in enumerate(calls)
-    )

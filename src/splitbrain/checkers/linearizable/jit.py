@@ -19,7 +19,7 @@ reference:
 - **Wanted values.**  A write or crashed cas other than the ending call is tried only if another call
   could observe its value next: an open read or cas, a crashed cas that leads to one, or a "not".
 - **Prefixes.**  An order of appends that no later read extends is dropped, or all such orders are
-  merged into one state (prefixes.py).
+  merged into one state (``Prefixes``).
 - **Earliest end first.**  Of open calls with the same action the one that ends first takes effect
   first; unless it is a write, both the first free one and the first pending one are tried, as either
   may be the better choice.
@@ -392,8 +392,7 @@ class _Search:
         """The best configurations, none of which dominates another one.
 
         Args:
-            configurations: all of them.
-            count_max: how many to keep.
+            count_max: how many to keep at most.
             ended_bit: the bit of the call that has just ended, if any.
         """
         ranked: list[tuple[int, int, Configuration]] = []

@@ -60,11 +60,8 @@ def longest_order(
         if order is not None:
             low, longest = count, [prefix[number] for number in order]
             continue
-        high, is_refuted, high_is_known = (
-            count,
-            outcome.verdict == INVALID,
-            outcome.failed_at is not None,
-        )
+        high, is_refuted = count, outcome.verdict == INVALID
+        high_is_known = outcome.failed_at is not None
         if outcome.failed_at is not None:
             end = prefix[outcome.failed_at].end
             high = 1 + bisect_left(completed, end, key=lambda call: call.end)

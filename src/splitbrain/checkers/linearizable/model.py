@@ -36,7 +36,7 @@ from __future__ import annotations
 from collections.abc import Collection, Hashable, Iterator, Mapping
 from typing import Any, Final, Literal, Protocol
 
-from splitbrain.checkers.result_text import show, unknown_function
+from splitbrain.checkers.result_text import excerpt, show, unknown_function
 from splitbrain.errors import BadOperation, RequestError, UnknownName
 from splitbrain.history.history import History, freeze
 from splitbrain.history.op import Op
@@ -251,9 +251,6 @@ def _pair(invoke: Op) -> tuple[Any, Any]:
 # --- values that a model does not use ---------------------------------------------------------
 
 
-_TEXT_MAX: Final = 80
-
-
 def is_echo(invoke: Op, completion: Op) -> bool:
     """Whether the response repeats the request; true is not 1."""
     request, response = invoke.value, completion.value
@@ -332,9 +329,3 @@ def unusable(op: Op, model: str, remedy: str, entry: str | None = None) -> BadOp
         f'field "{field}" of this {op.f} {side} is {excerpt(value)}, which model {model} cannot '
         f"use: {remedy}",
     )
-
-
-def excerpt(value: Any) -> str:
-    """A value of a history as short text."""
-    text = show(freeze(value))
-    return text if len(text) <= _TEXT_MAX else f"{text[:_TEXT_MAX]}..."

@@ -24,9 +24,8 @@ import msgspec
 
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.linearizable.checker import STEPS_FIRST, decide
-from splitbrain.checkers.linearizable.explain import renumbered
 from splitbrain.checkers.linearizable.model import OBSERVING, Model, State
-from splitbrain.checkers.linearizable.prepare import Call, calls_of
+from splitbrain.checkers.linearizable.prepare import Call, calls_of, renumbered
 from splitbrain.checkers.result_text import show
 from splitbrain.checkers.verdict import INVALID
 from splitbrain.history.history import freeze

@@ -27,7 +27,6 @@ class Step(NamedTuple):
         new_calls: the completed calls that began, by bit.
         new_crashed: the crashed calls that began.
         bit: of the call that ends.
-        call: that call.
     """
 
     new_calls: Mapping[int, Call]

@@ -184,12 +184,8 @@ class _Search:
             self.count_step(visited.frontier.size + ended.frontier.size)
             for (state, done, free), used, path in self._successors(*configuration):
                 if done & ending_bit:
-                    ended.insert(
-                        (state, done ^ ending_bit, free & ~ending_bit),
-                        used,
-                        path,
-                        self.blind_writes,
-                    )
+                    key = (state, done ^ ending_bit, free & ~ending_bit)
+                    ended.insert(key, used, path, self.blind_writes)
                 elif visited.insert((state, done, free), used, path, self.blind_writes):
                     reached.append(((state, done, free), used, path))
         return reached
@@ -258,7 +254,6 @@ def possible_states(
 
     Args:
         calls: of one object; ``number`` is the place of each.
-        model: the object.
         budget: bounds the time; CONFIGURATIONS_MAX bounds the memory.
         about: numbers of the calls that a reader sees; None for all.  Other observations without a
             linearization point are skipped: they change no state.

@@ -67,7 +67,6 @@ class Outcome(msgspec.Struct, frozen=True, kw_only=True):
     """The result of an engine for the calls of one key.
 
     Attributes:
-        engine: its name.
         order: if valid, the numbers of the calls in a linearization, if the engine has one.
         needed: if valid, numbers of the crashed calls that must have taken effect.
         blamed: if invalid, numbers of calls that are not linearizable together, if known.
@@ -155,6 +154,10 @@ def _with_drains(
         count = queue.left_over([call.action for call in calls])
         calls += [step(*unknown, OPEN, queue.action(unknown[0], None))] * count
     calls.sort(key=lambda call: call.begin)
+    return renumbered(calls)
+
+
+def renumbered(calls: Iterable[Call]) -> Calls:
     return tuple(
         msgspec.structs.replace(call, number=number) for number, call in enumerate(calls)
     )

@@ -25,8 +25,8 @@ from functools import cache, cached_property
 from types import CodeType, FunctionType
 from typing import Any, Final, NoReturn
 
-from splitbrain.checkers.linearizable.model import NIL, Action, State, excerpt
-from splitbrain.checkers.result_text import show, unknown_function
+from splitbrain.checkers.linearizable.model import NIL, Action, State
+from splitbrain.checkers.result_text import excerpt, show, unknown_function
 from splitbrain.errors import RequestError
 from splitbrain.history.edn_data import KeyedMap, edn_text
 from splitbrain.history.history import Frozen, History, freeze

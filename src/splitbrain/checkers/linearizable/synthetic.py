@@ -79,12 +79,8 @@ def synthetic(stream: Stream, shape: Shape) -> History:
 
     while begun_count < shape.calls or running:
         if late_operations and stream.random() < 0.05:
-            _take_effect(
-                late_operations.pop(stream.randrange(len(late_operations))),
-                model,
-                states,
-                shape,
-            )
+            late = late_operations.pop(stream.randrange(len(late_operations)))
+            _take_effect(late, model, states, shape)
         worker = stream.randrange(shape.processes)
         process = process_of[worker]
         operation = running.get(process)

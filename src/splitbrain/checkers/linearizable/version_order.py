@@ -189,17 +189,11 @@ def check_growth(
     if outcome.verdict != VALID or not shared:
         return outcome
     # Whether these calls change the state depends on the order.
-    versioned_calls = [
-        msgspec.structs.replace(
-            call,
-            action=(
-                call.action[0],
-                call.action,
-                versions[call.number] if call.number in shared else None,
-            ),
-        )
-        for call in calls
-    ]
+    versioned_calls = []
+    for call in calls:
+        shared_version = versions[call.number] if call.number in shared else None
+        action = (call.action[0], call.action, shared_version)
+        versioned_calls.append(msgspec.structs.replace(call, action=action))
     outcome = check_wgl(
         versioned_calls, cast(Model, _Growing(model)), budget, versions=versions
     )

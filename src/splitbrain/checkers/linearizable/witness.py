@@ -21,10 +21,10 @@ from typing import Any, Final
 
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.linearizable.classify import contradiction
-from splitbrain.checkers.linearizable.explain import call_picture, renumbered
+from splitbrain.checkers.linearizable.explain import call_picture
 from splitbrain.checkers.linearizable.longest_order import order_of
 from splitbrain.checkers.linearizable.model import Model, State
-from splitbrain.checkers.linearizable.prepare import Call, Calls
+from splitbrain.checkers.linearizable.prepare import Call, Calls, renumbered
 from splitbrain.checkers.linearizable.wgl import check_wgl
 from splitbrain.checkers.linearizable.zones import zones_apply
 from splitbrain.checkers.verdict import INVALID

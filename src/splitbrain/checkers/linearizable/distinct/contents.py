@@ -68,9 +68,7 @@ class Element(msgspec.Struct, gc=False):
 
 def make_element(put: Call, take: Call | None) -> Element:
     inside_until, gone_from = (OPEN, OPEN) if take is None else (take.begin, take.end)
-    return Element(
-        put=put, take=take, inside_from=put.end, inside_until=inside_until, gone_from=gone_from
-    )
+    return Element(put, take, put.end, inside_until, gone_from)
 
 
 class Contents(msgspec.Struct, frozen=True):
@@ -119,12 +117,8 @@ def contents_of(calls: Calls, put: str) -> Contents | None:
     for call in repeated_takes:
         value, first = call.action[2], takes[call.action[2]]
         known_puts = [puts[value]] if value in puts else []
-        raise Contradictory(
-            f"{show(value)} was taken out twice, {origin(first)} and {origin(call)}",
-            *known_puts,
-            first,
-            call,
-        )
+        text = f"{show(value)} was taken out twice, {origin(first)} and {origin(call)}"
+        raise Contradictory(text, *known_puts, first, call)
     elements = []
     for value, take in takes.items():
         put_call = puts.pop(value, None)
@@ -134,11 +128,8 @@ def contents_of(calls: Calls, put: str) -> Contents | None:
             )
             raise Contradictory(text, take)
         if take.end < put_call.begin:
-            raise Contradictory(
-                f"{show(value)} was taken {origin(take)}, before it was put in {origin(put_call)}",
-                put_call,
-                take,
-            )
+            text = f"{show(value)} was taken {origin(take)}, before it was put in {origin(put_call)}"
+            raise Contradictory(text, put_call, take)
         elements.append(make_element(put_call, take))
     other_puts = sorted(
         (call for call in puts.values() if not call.crashed), key=lambda c: c.end

@@ -25,6 +25,7 @@ from heapq import heappop, heappush
 from itertools import pairwise, zip_longest
 
 from splitbrain.checkers.linearizable.distinct.contents import (
+    Contents,
     Contradictory,
     Element,
     contents_of,
@@ -46,13 +47,7 @@ def queue_order(calls: Calls) -> list[Call] | None:
     contents = contents_of(calls, "enqueue")
     if contents is None:
         return None
-    elements, takes = (
-        contents.elements,
-        contents.unknown_takes[: len(contents.other_puts)],
-    )
-    other_elements = [
-        make_element(put, take) for put, take in zip_longest(contents.other_puts, takes)
-    ]
+    elements, other_elements = contents.elements, _other_elements(contents)
     try:
         _check_order(elements + other_elements)
         points = empty_points(elements + other_elements, contents.empty_takes)
@@ -72,6 +67,12 @@ def queue_order(calls: Calls) -> list[Call] | None:
     for part, (point, empty) in zip(following, points, strict=True):
         order += [empty, *_calls_in_order(_fifo_order(part), point)]
     return order
+
+
+def _other_elements(contents: Contents) -> list[Element]:
+    """The elements that no known dequeue returned, paired in order with those of unknown outcome."""
+    takes = contents.unknown_takes[: len(contents.other_puts)]
+    return [make_element(put, take) for put, take in zip_longest(contents.other_puts, takes)]
 
 
 def _check_order(elements: Sequence[Element]) -> None:
@@ -159,13 +160,7 @@ def unordered_order(calls: Calls) -> list[Call] | None:
     contents = contents_of(calls, "enqueue")
     if contents is None:
         return None
-    elements, takes = (
-        contents.elements,
-        contents.unknown_takes[: len(contents.other_puts)],
-    )
-    other_elements = [
-        make_element(put, take) for put, take in zip_longest(contents.other_puts, takes)
-    ]
+    elements, other_elements = contents.elements, _other_elements(contents)
     try:
         points = empty_points(elements + other_elements, contents.empty_takes)
     except Contradictory as contradiction:
@@ -263,7 +258,7 @@ class _Remaining:
 
 
 class _Placement:
-    """The state of the rule in the module's docstring."""
+    """The state of the rule that ``drained_order`` describes."""
 
     def __init__(
         self, elements: Sequence[Element], empty_takes: Sequence[Call], *, fifo: bool

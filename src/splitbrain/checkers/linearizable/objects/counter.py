@@ -105,11 +105,8 @@ class Counter(BundledObject):
         if only_grows and any(invoke.value != end.value for invoke, end in adds):
             for _, end in adds:
                 if end.value == self.initial:
-                    raise unusable(
-                        end,
-                        self.name,
-                        "it looks like the sum before the add; record the sum after it",
-                    )
+                    remedy = "it looks like the sum before the add; record the sum after it"
+                    raise unusable(end, self.name, remedy)
         return self
 
 

@@ -20,7 +20,6 @@ from msgspec.structs import replace
 from splitbrain.checkers.linearizable.model import (
     Action,
     State,
-    excerpt,
     is_acknowledgement,
     is_echo,
     is_refusal,
@@ -32,6 +31,7 @@ from splitbrain.checkers.linearizable.sequential_object import (
     BundledObject,
     SequentialObject,
 )
+from splitbrain.checkers.result_text import excerpt
 from splitbrain.errors import BadOperation, RequestError
 from splitbrain.history.contradictions import with_replaced
 from splitbrain.history.history import History, freeze

@@ -78,15 +78,11 @@ class MultiRegister(BundledObject):
             raise BadOperation(
                 completion, f"{completion.value!r} is no answer to the txn {invoke.value!r}"
             )
-        is_wildcard = self._wildcard
-        return (
-            "txn",
-            tuple(
-                (f, x, ANY if f == "r" and v is None and is_wildcard else v)
-                for f, x, v in completed_micros
-            ),
-            ANY,
+        steps = tuple(
+            (f, x, ANY if f == "r" and v is None and self._wildcard else v)
+            for f, x, v in completed_micros
         )
+        return "txn", steps, ANY
 
     def observes(self, action: Action) -> bool:
         return any(kind == "r" and value is not ANY for kind, _, value in action[1])

@@ -9,13 +9,13 @@ from splitbrain.checkers.linearizable.model import (
     Action,
     NilReads,
     State,
-    excerpt,
     is_acknowledgement,
     require_no_argument,
     succeeded,
     unusable,
 )
 from splitbrain.checkers.linearizable.sequential_object import ANY, BundledObject
+from splitbrain.checkers.result_text import excerpt
 from splitbrain.history.history import Frozen, History, freeze
 from splitbrain.history.op import Op
 
