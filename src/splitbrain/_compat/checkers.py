@@ -1,4 +1,4 @@
-"""Released functions of checkers that the checkers no longer call."""
+"""Released names of checkers that the checkers no longer use."""
 
 from __future__ import annotations
 
@@ -7,10 +7,14 @@ from typing import TYPE_CHECKING, Any
 
 from splitbrain.checkers.linearizable.prepare import Calls
 from splitbrain.checkers.staleness import ReadAges, StaleRead
+from splitbrain.checkers.transactions.transactions import Transaction
 from splitbrain.history.history import History
 
 if TYPE_CHECKING:
     import networkx as nx
+
+READS = ("get", "lock", "scan")
+"""The kinds of steps of a transaction that read."""
 
 
 def stale_reads(key: Any, part: History, history: History) -> Sequence[StaleRead]:
@@ -18,6 +22,11 @@ def stale_reads(key: Any, part: History, history: History) -> Sequence[StaleRead
     reads = ReadAges()
     reads.add_key(key, part)
     return reads.stale
+
+
+def who(txn: Transaction) -> str:
+    """The name of a transaction in messages."""
+    return txn.name
 
 
 def real_time_order(calls: Calls) -> nx.DiGraph[int]:

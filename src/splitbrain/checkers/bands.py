@@ -29,7 +29,6 @@ class Band(msgspec.Struct, frozen=True, kw_only=True):
 
     Attributes:
         id: joins its start and stop.
-        fault: such as ``partition``.
         start: index of the start's invocation.
         begin_ns: when the start was invoked; or, if it waited for a moment, when that came.
         end_ns: when the stop (of a one-shot fault: the start) was completed; None: never healed.

@@ -88,12 +88,8 @@ class BankChecker:
         negative_balances = {name: balance for name, balance in balances.items() if balance < 0}
         if negative_balances and not self.negative:
             name = min(negative_balances)
-            yield anomaly(
-                "negative-balance",
-                f"{who} read {negative_balances[name]} in account {name}",
-                end,
-                key=name,
-            )
+            text = f"{who} read {negative_balances[name]} in account {name}"
+            yield anomaly("negative-balance", text, end, key=name)
 
 
 def balances_of(value: Any) -> dict[str, Any]:

@@ -61,8 +61,8 @@ class Budget:
         self._clock = clock
         self._memory = memory
         self._bytes = int(megabytes * (1 << 20)) + (0 if whole else memory())
-        self._deadline = self._look_at = clock() + seconds
-        self._look_at -= seconds
+        self._look_at = clock()
+        self._deadline = self._look_at + seconds
 
     @property
     def bytes_max(self) -> int:
@@ -114,7 +114,6 @@ def try_in_rounds(
 
     Args:
         tasks: in the order in which they are tried.
-        budget: for all of them.
         attempt: tries one task within a budget of its own; true if the task is finished.
     """
     unfinished_tasks = list(tasks)

@@ -66,9 +66,8 @@ class Composed:
                 request_errors.append(error)
                 results[name] = unknown("refused-request", str(error))
             problems: tuple[str, ...] = ()
-            with suppress(
-                BudgetExhausted
-            ):  # a verdict in time matters more than the check of its form
+            # A verdict in time matters more than the check of its form.
+            with suppress(BudgetExhausted):
                 problems = result_problems(results[name], history)
             if problems:
                 prefix = f"checker {name}, {whose(checker)}, broke its contract: "

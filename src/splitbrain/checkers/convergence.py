@@ -67,7 +67,6 @@ class _Key:
     """One key after its last write.
 
     Attributes:
-        quiet_ns: when it became quiet.
         last_write: the last completion of an acknowledged write.
         reads: those that began when it was quiet, by invocation.
     """
@@ -129,7 +128,8 @@ class ConvergenceChecker:
             if len({read.node for read in settled_reads}) > 1:
                 compared += 1
                 slowest_ns = max(slowest_ns, key.slowness_ns())
-                anomalies += [_anomaly(key, *pair) for pair in _divergence(settled_reads)]
+                if pair := _divergence(settled_reads):
+                    anomalies.append(_anomaly(key, *pair))
         stats = {
             "keys": len(keys),
             "compared": compared,
@@ -151,7 +151,7 @@ class FinalReads(msgspec.Struct, frozen=True):
     """The last reads of a history that does not have the nodes and times of a run.
 
     Attributes:
-        invocations: their indexes.
+        invocations: the indexes of their invocations.
         settled: the replicas had time to catch up, so these reads must show every acknowledged write.
     """
 
@@ -178,7 +178,7 @@ def _written_value(invoke: Op) -> Any:
     return freeze(value)
 
 
-def _divergence(reads: Sequence[_Read]) -> list[tuple[_Read, _Read]]:
+def _divergence(reads: Sequence[_Read]) -> tuple[_Read, _Read] | None:
     """The first pair, by invocation of the later read, that differs without an explanation."""
     # Of the reads with one value and node only the first to end is kept: if any of them contradicts a
     # later read, this one does.
@@ -189,11 +189,11 @@ def _divergence(reads: Sequence[_Read]) -> list[tuple[_Read, _Read]]:
             if disagree and (
                 not earlier.of_unknown_write or read.invoke.index > earlier.end.index
             ):
-                return [(earlier, read)]
+                return earlier, read
         first = first_reads.setdefault((read.value, read.node), read)
         if read.end.index < first.end.index:
             first_reads[read.value, read.node] = read
-    return []
+    return None
 
 
 def _anomaly(key: _Key, earlier: _Read, later: _Read) -> Anomaly:

@@ -113,10 +113,8 @@ class CounterChecker:
         unknown_adds = [
             invoke.value for invoke, end in adds if end is None or end.type == "info"
         ]
-        total, unknown_sums = (
-            sum(invoke.value for invoke, _ in acknowledged_adds),
-            Sums(unknown_adds),
-        )
+        total = sum(invoke.value for invoke, _ in acknowledged_adds)
+        unknown_sums = Sums(unknown_adds)
         add_ends = [end for _, end in acknowledged_adds]
         last_reads, settled_reads = self._last_reads(history, reads, add_ends, settle_s)
         stats = {

@@ -219,7 +219,6 @@ class Durability(msgspec.Struct, frozen=True, kw_only=True):
     """How to check the durability of a workload.
 
     Attributes:
-        data_type: what each key holds.
         accesses: the reads and writes of an invocation or an ``ok`` completion.
         catch_up_s: how long replicas may take to show a write once nothing else changes.
         every_node: read each key on every node, even if the first node returned all its writes.
@@ -319,10 +318,8 @@ class Ledger:
             since_ns = self.progress_ns = end.time_ns
         missing = data_type.missing(history, value)
         reads[node] = FinalRead(invoke, end, value, missing, since_ns, values | {frozen})
-        present, newest = (
-            data_type.newest_present(history, value),
-            self.newest_present.get(node),
-        )
+        present = data_type.newest_present(history, value)
+        newest = self.newest_present.get(node)
         if present and (newest is None or present.invoke.index > newest.invoke.index):
             self.newest_present[node] = present
 

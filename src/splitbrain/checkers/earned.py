@@ -314,10 +314,8 @@ class Earned:
             if not applications:
                 yield "no-effect", f"the scheduled fault {name} never came"
             elif all(band.missed for band in applications):
-                yield (
-                    "no-effect",
-                    f"the scheduled fault {name} never struck{_likely_reason(applications)}",
-                )
+                text = f"the scheduled fault {name} never struck{_likely_reason(applications)}"
+                yield "no-effect", text
             elif "denied" in effects and "effective" not in effects:
                 text = (
                     f"the scheduled fault {name} was observed to have no effect"
@@ -329,17 +327,13 @@ class Earned:
         final_ns = phase_marks(history).get("final")
         if final_ns is None:
             return
+        concurrency, workers = self._expectation.concurrency, self._expectation.workers
         successful_workers = {
-            op.process % self._expectation.concurrency
+            op.process % concurrency
             for op in history
             if op.type == "ok" and op.time_ns >= final_ns
         }
-        required_workers = self._expectation.workers
-        expected_workers = (
-            range(self._expectation.concurrency)
-            if required_workers is None
-            else required_workers
-        )
+        expected_workers = range(concurrency) if workers is None else workers
         missing = sorted(set(expected_workers) - successful_workers)
         if missing:
             names = ", ".join(map(str, missing))
@@ -502,7 +496,6 @@ def disproved_pauses(history: History, nodes: Sequence[str], *, bound: bool) -> 
                                      |<------------- no replies -------------->|
 
     Args:
-        history: of the run.
         nodes: all nodes of the testbed.
         bound: a client is served by the node that its operations name, and by no other.
     """

@@ -45,10 +45,8 @@ class LongForkChecker:
             partial += sum(0 < len(seen_keys) < len(end.value) for seen_keys, end in reads)
             for (fewer_keys, first), (more_keys, second) in pairwise(reads):
                 if not fewer_keys <= more_keys:
-                    first_key, second_key = (
-                        min(fewer_keys - more_keys, key=str),
-                        min(more_keys - fewer_keys, key=str),
-                    )
+                    first_key = min(fewer_keys - more_keys, key=str)
+                    second_key = min(more_keys - fewer_keys, key=str)
                     text = (
                         f"group {group}: process {first.process} at {when(first)} saw the write of "
                         f"{first_key} but not that of {second_key}, process {second.process} at "

@@ -22,10 +22,8 @@ class MessagesChecker:
 
     def check(self, history: History, options: Mapping[str, Any], budget: Budget) -> Result:
         counts = next((op.value for op in reversed(history) if op.f == "probes"), None) or {}
-        between_nodes, invocations = (
-            counts.get(BETWEEN_NODES),
-            sum(1 for _ in history.invocations()),
-        )
+        between_nodes = counts.get(BETWEEN_NODES)
+        invocations = sum(1 for _ in history.invocations())
         if between_nodes is None or not invocations:
             return Result(verdict=VALID, summary="messages were not counted")
         per_operation = round(between_nodes / invocations, 2)

@@ -87,9 +87,8 @@ def lines_since_start(log: Sequence[str]) -> Sequence[str]:
 def _excuses(band: Band, end: Op) -> bool:
     """Whether the node's disk failed, as its log or the disk says, or its data were damaged."""
     until_ns = end.time_ns if band.end_ns is None else band.end_ns + _NOTICE_DELAY_NS
-    if band.fault in _DAMAGING_FAULTS and not (band.value.get("parameters") or {}).get(
-        "alone", True
-    ):
+    parameters = band.value.get("parameters") or {}
+    if band.fault in _DAMAGING_FAULTS and not parameters.get("alone", True):
         until_ns = end.time_ns  # damaged data that a node went on with were never restored
     is_target = end.node in (band.value.get("targets") or ())
     if not is_target or not band.begin_ns <= end.time_ns <= until_ns:

@@ -263,7 +263,6 @@ class Traffic(NamedTuple):
     Attributes:
         passages: the dequeued elements, those of one drain in its order.
         missing: elements enqueued for certain that no client got, with the spans of their enqueues.
-        drains: the completed ones.
         unknown: invocations of takes of unknown outcome, once for each element that they may have
             taken.
     """

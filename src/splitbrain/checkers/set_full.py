@@ -58,9 +58,14 @@ from splitbrain.history.history import History, freeze
 from splitbrain.history.op import Op
 
 Ints = npt.NDArray[np.int64]
+Bools = npt.NDArray[np.bool_]
 NEVER: Final = 1 << 62
 """An index after every event."""
 
+ANOMALIES_MAX: Final = 20
+LISTED_MAX: Final = 100
+WORST_MAX: Final = 8
+QUANTILES: Final = (0.0, 0.5, 0.95, 0.99, 1.0)
 _PLAIN_TYPES: Final = frozenset({int, str})
 _READS_PER_BUDGET_CHECK: Final = 256
 
@@ -134,7 +139,6 @@ class SetObservations:
     Attributes:
         elements: by number, as in the ops.
         attempts: to add each element, by its number.
-        reads: by number.
         begun: the index of each read's invocation.
         known: index of an event, or NEVER.
         last_present: number of a read, or -1; so are ``last_absent`` and ``first_seen``.
@@ -272,12 +276,7 @@ def _hashable(element: Any) -> Any:
     return element if type(element) in _PLAIN_TYPES else freeze(element)
 
 
-ANOMALIES_MAX: Final = 20
-LISTED_MAX: Final = 100
-WORST_MAX: Final = 8
-QUANTILES: Final = (0.0, 0.5, 0.95, 0.99, 1.0)
-
-Bools = npt.NDArray[np.bool_]
+# --- the verdict ------------------------------------------------------------------------------
 
 
 class SetFullChecker:
@@ -442,13 +441,8 @@ class _Outcomes:
         )
 
     def _anomaly(self, kind: str, text: str, ops: Sequence[Op], culprit: Read) -> Anomaly:
-        return anomaly(
-            kind,
-            key_prefix(self.key) + text,
-            *ops,
-            key=self.key,
-            culprit=culprit.completion.index,
-        )
+        text = key_prefix(self.key) + text
+        return anomaly(kind, text, *ops, key=self.key, culprit=culprit.completion.index)
 
 
 def _why_phantom(extra: Extra) -> tuple[str, str]:
@@ -474,11 +468,7 @@ def _stats(sets: Sequence[_Outcomes]) -> dict[str, Any]:
         ]
         return quantiles(np.sort(np.concatenate([ints([]), *parts])).tolist(), QUANTILES)
 
-    attempts = [
-        element_attempts
-        for outcomes in sets
-        for element_attempts in outcomes.observations.attempts
-    ]
+    attempts = [adds for outcomes in sets for adds in outcomes.observations.attempts]
     duplicated = [extra for outcomes in sets for extra in outcomes.observations.duplicated]
     phantoms = [extra for outcomes in sets for extra in outcomes.observations.phantoms]
     never_read, lost, stale = list[Any](), list[Any](), list[dict[str, Any]]()
@@ -488,18 +478,11 @@ def _stats(sets: Sequence[_Outcomes]) -> dict[str, Any]:
         for number in outcomes.element_numbers(outcomes.lost, outcomes.lost_ns)[:LISTED_MAX]:
             lost.append(outcomes.elements[number])
         for number in outcomes.element_numbers(outcomes.stale, outcomes.stable_ns)[:LISTED_MAX]:
-            latency_s = seconds(outcomes.stable_ns[number])
-            row = {
-                "element": outcomes.elements[number],
-                "key": outcomes.key,
-                "latency_s": latency_s,
-            }
-            stale.append(row)
+            element, latency_s = outcomes.elements[number], seconds(outcomes.stable_ns[number])
+            stale.append({"element": element, "key": outcomes.key, "latency_s": latency_s})
     return {
         "attempt_count": len(attempts),
-        "acknowledged_count": sum(
-            any(a.acknowledged for a in element_attempts) for element_attempts in attempts
-        ),
+        "acknowledged_count": sum(any(add.acknowledged for add in adds) for adds in attempts),
         "stable_count": total("stable"),
         "lost_count": total("lost"),
         "lost": lost[:LISTED_MAX],

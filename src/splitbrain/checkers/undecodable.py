@@ -40,9 +40,7 @@ class UndecodableChecker:
 
 def undecodable(end: Op) -> Mapping[str, Any] | None:
     """What a completion reports about an undecodable reply; None if it had none."""
-    if end.ext is None:
-        return None
-    details = end.ext.get(UNDECODABLE)
+    details = None if end.ext is None else end.ext.get(UNDECODABLE)
     return details if isinstance(details, Mapping) else None
 
 

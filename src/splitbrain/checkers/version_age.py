@@ -126,11 +126,9 @@ def stale_versions(history: History) -> Sequence[StaleVersion]:
     versions = []
     for invoke, end, version in reads:
         position = bisect_right(timestamps, version, key=lambda pair: pair[0])
-        next_completion = (
-            next_completions[position] if position < len(next_completions) else None
-        )
-        was_outdated = next_completion is not None and next_completion.index < invoke.index
-        versions.append(StaleVersion(invoke, end, next_completion if was_outdated else None))
+        past = next_completions[position] if position < len(next_completions) else None
+        was_outdated = past is not None and past.index < invoke.index
+        versions.append(StaleVersion(invoke, end, past if was_outdated else None))
     return versions
 
 

@@ -41,16 +41,15 @@ class WriteSkewChecker:
                 ][-2:]
                 text = f"pair {invoke.key}: process {end.process} at {when(end)} saw both off"
                 anomalies.append(anomaly("write-skew", text, *leaves, end, key=invoke.key))
-        stats = {"reads": len(reads), "both_off": len(anomalies)}
+        stats: dict[str, Any] = {"reads": len(reads), "both_off": len(anomalies)}
         summary = f"{len(reads)} reads of pairs, none with both off"
         if self.lawful and anomalies:
             summary = (
                 f"write skew was seen by {len(anomalies)} of {len(reads)} reads, which snapshot "
                 "isolation allows"
             )
-            return result(
-                "write-skew", [], {**stats, "lawful": {"write-skew": len(anomalies)}}, summary
-            )
+            stats["lawful"] = {"write-skew": len(anomalies)}
+            anomalies = []
         return result("write-skew", anomalies, stats, summary)
 
 

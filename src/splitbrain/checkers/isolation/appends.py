@@ -407,11 +407,8 @@ class _Reader:
         appends = self._appends
         first_updaters: dict[tuple[Any, int], int] = {}
         for read in appends.updates:
-            key, length, txn = (
-                appends.read_key[read],
-                appends.read_to[read],
-                appends.read_by[read],
-            )
+            key, txn = appends.read_key[read], appends.read_by[read]
+            length = appends.read_to[read]
             if length < 0:
                 continue
             order, writers = appends.orders.get(key, ()), appends.writers[key]
@@ -489,8 +486,6 @@ def check_key_type(op: Op, key: Any, earlier_type: type) -> type:
     """The type of a key, number or text: to some databases 3 and "3" are one key, to others two.
 
     Args:
-        op: the event, for messages.
-        key: one of its keys.
         earlier_type: the type of all earlier keys; ``object`` if there were none.
 
     Raises:

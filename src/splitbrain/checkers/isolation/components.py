@@ -80,7 +80,7 @@ def strong_components(
     return components
 
 
-def _cycle_candidates(sources: Ints, targets: Ints, times: Ints) -> npt.NDArray[np.bool_]:
+def _cycle_candidates(sources: Ints, targets: Ints, times: Ints) -> Mask:
     """Which vertices may lie on cycles."""
     positions = times * (2 * _ROUNDS_MAX)
     edges: Ints = np.arange(len(sources))
@@ -100,9 +100,7 @@ def _cycle_candidates(sources: Ints, targets: Ints, times: Ints) -> npt.NDArray[
     low, high = positions[targets[leads_back]], positions[sources[leads_back]]
     order = np.argsort(low)
     highest = np.maximum.accumulate(np.append(-1, high[order]))
-    candidates: npt.NDArray[np.bool_] = (
-        highest[np.searchsorted(low[order], positions, "right")] >= positions
-    )
+    candidates: Mask = highest[np.searchsorted(low[order], positions, "right")] >= positions
     return candidates
 
 

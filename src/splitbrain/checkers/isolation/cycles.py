@@ -26,15 +26,13 @@ from typing import Final
 
 import msgspec
 import numpy as np
-import numpy.typing as npt
 
-from splitbrain.checkers.isolation.components import Ints, rows, strong_components
+from splitbrain.checkers.isolation.components import Ints, Mask, rows, strong_components
 from splitbrain.checkers.isolation.graph import PROCESS, REALTIME, RW, WR, WW, Edges
 
 SNAPSHOT: Final = 2
 PREFIX: Final = 4
 """As ``SNAPSHOT``, but a ww edge orders only the commits."""
-Mask = npt.NDArray[np.bool_]
 _DEPENDENCY_KINDS: Final = (WW, WW | WR, *[WW | WR | RW] * 3)
 _TIME_KINDS: Final = (0, PROCESS, REALTIME)
 _SHOWN_MAX: Final = 5
@@ -48,8 +46,6 @@ class Step(msgspec.Struct, frozen=True):
     """A dependency between two transactions.
 
     Attributes:
-        source: the first transaction.
-        target: the second transaction.
         kind: as in ``Edges``.
         key: the number of the key, or -1.
         choice: the number of the version order that it depends on; negative if it depends on the

@@ -23,6 +23,7 @@ from splitbrain.checkers.isolation.components import tuples
 from splitbrain.checkers.isolation.cycles import SNAPSHOT, Cycle
 from splitbrain.checkers.isolation.cycles import Step as Edge
 from splitbrain.checkers.isolation.graph import PROCESS, REALTIME, RW, WR, WW
+from splitbrain.checkers.isolation.levels import CYCLE_KINDS
 from splitbrain.checkers.isolation.picture import (
     Box,
     Lane,
@@ -67,10 +68,9 @@ def kind_of(reason: Reason, dependencies: int = SNAPSHOT) -> str:
     """The kind of the mildest of some cycles, of which at least one exists, but nobody knows which.
 
     Args:
-        reason: the cycles.
         dependencies: the simplest kind that they can have, as in ``cycles``.
     """
-    mildest, time = ("G0", "G1c", "G-single", "G2-item")[dependencies], 0
+    mildest, time = CYCLE_KINDS[dependencies], 0
     for cycle in reason:
         are_rw = [step.kind == RW for step in cycle]
         if len(are_rw) > 1 and any(map(min, are_rw, are_rw[1:] + are_rw[:1])):
@@ -109,7 +109,6 @@ class Explainer:
 
     Args:
         keys: the names of the keys, by the numbers that the steps of cycles have.
-        history: the events of the transactions.
         registers: the keys are registers; otherwise they are lists.
     """
 

@@ -20,10 +20,9 @@ from typing import Any, Final
 
 import msgspec
 import numpy as np
-import numpy.typing as npt
 
 from splitbrain.checkers.isolation.appends import Appends, Transaction
-from splitbrain.checkers.isolation.components import Ints, spread
+from splitbrain.checkers.isolation.components import Ints, Mask, spread
 
 WW: Final = 1
 WR: Final = 2
@@ -40,7 +39,6 @@ class Edges(msgspec.Struct, frozen=True, kw_only=True, eq=False):
 
     Attributes:
         transactions: how many there are; they are the first vertices, stops follow.
-        size: the number of vertices.
         source: the source of each edge,
         target: its target,
         kind: its kind, one of the five,
@@ -59,7 +57,7 @@ class Edges(msgspec.Struct, frozen=True, kw_only=True, eq=False):
     unread: tuple[Ints, ...] = ()
     times: Ints
 
-    def part(self, kept: Ints | npt.NDArray[np.bool_]) -> Edges:
+    def part(self, kept: Ints | Mask) -> Edges:
         """The graph with some of its edges."""
         return self._with_columns(column[kept] for column in self._columns())
 
@@ -96,7 +94,7 @@ class Versions(msgspec.Struct, frozen=True, kw_only=True, eq=False):
     reader: Ints
     read_key: Ints
     first_missed: Ints
-    updating: npt.NDArray[np.bool_]
+    updating: Mask
 
 
 class GraphBuilder:
@@ -261,10 +259,8 @@ def _add_edges_to_others(builder: GraphBuilder, readers: Ints, unread: Ints, key
     """Add an edge from each reader to each unread append but its own."""
     times = builder.invoke[unread]
     has_append = np.isin(readers, unread)
-    other_readers, own_append = (
-        readers[~has_append],
-        np.searchsorted(unread, readers[has_append]),
-    )
+    other_readers = readers[~has_append]
+    own_append = np.searchsorted(unread, readers[has_append])
     if len(other_readers):
         stop = builder.stops(1, builder.invoke[other_readers].max())
         builder.add(RW, other_readers, np.repeat(stop, len(other_readers)), key)

@@ -35,6 +35,7 @@ from splitbrain.checkers.isolation.levels import (
     FORBIDS,
     LEVELS,
     SESSIONS,
+    TIME_SUFFIXES,
     VIEWS,
     ruled_out,
     stronger,
@@ -59,8 +60,6 @@ from splitbrain.history.history import History
 
 _SHOWN_MAX: Final = 5
 """Anomalies of each kind."""
-_TIME_SUFFIXES: Final = ("", "-process", "-realtime")
-"""The suffix of an anomaly's kind for each order of time, as in ``cycles``."""
 _SNAPSHOTS: Final = tuple(CYCLES[SNAPSHOT, time] for time in range(3))
 _SEARCHES: Final[Mapping[str, tuple[bool, int]]] = {
     "strong-serializable": (False, 2),
@@ -159,7 +158,7 @@ class ListJudge(Judge):
                 evidence.proven |= weaker(level)
             elif order.overlap is not None:
                 overlap = explainer.overlap(
-                    f"G-nonadjacent{_TIME_SUFFIXES[time]}", order.overlap
+                    f"G-nonadjacent{TIME_SUFFIXES[time]}", order.overlap
                 )
         if overlap is not None:  # the one that needs the least order of time
             self._add_anomalies(overlap.kind, 1, [overlap])

@@ -61,7 +61,7 @@ _ALIASES: Final[Mapping[str, str]] = {
     "psi": "parallel-snapshot-isolation",
 }
 
-_CYCLE_KINDS: Final = ("G0", "G1c", "G-single", "G2-item")
+CYCLE_KINDS: Final = ("G0", "G1c", "G-single", "G2-item")
 CYCLES: Final[Mapping[tuple[int, int], str]] = {
     (0, 0): "read-uncommitted",
     (1, 0): "read-committed",
@@ -96,17 +96,18 @@ VIEWS: Final = (
 SESSIONS: Final = ("strong-session-read-atomic", "strong-session-causal")
 """The same, for levels that also include each client's order."""
 
-_TIME_SUFFIXES: Final = ("", "-process", "-realtime")
+TIME_SUFFIXES: Final = ("", "-process", "-realtime")
+"""The suffix of an anomaly's kind for each order of time, as in ``cycles``."""
 
 FORBIDS: Final[Mapping[str, tuple[str, ...]]] = {
     **{
         f"{kind}{suffix}": (CYCLES[dependencies, time],)
-        for dependencies, kind in enumerate(_CYCLE_KINDS)
-        for time, suffix in enumerate(_TIME_SUFFIXES)
+        for dependencies, kind in enumerate(CYCLE_KINDS)
+        for time, suffix in enumerate(TIME_SUFFIXES)
     },
     **{
         f"G-nonadjacent{suffix}": (CYCLES[2, time],)
-        for time, suffix in enumerate(_TIME_SUFFIXES)
+        for time, suffix in enumerate(TIME_SUFFIXES)
     },
     "G-single": ("consistent-view", "repeatable-read"),
     "G-nonadjacent": ("snapshot-isolation", "repeatable-read"),

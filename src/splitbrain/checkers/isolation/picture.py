@@ -165,7 +165,6 @@ def lane_of(
     """The versions of a key around those that some transactions read and wrote.
 
     Args:
-        key: its name.
         order: its elements in version order, as far as it is known.
         reads: the reader, and the elements that it saw.
         wrote: the transaction that wrote each element.

@@ -134,11 +134,8 @@ class _Reader:
             key_type = self._record(event, txn, micros, key_type)
         first_updaters: dict[tuple[int, Any], int] = {}
         for index in self._updates:
-            key, value, txn = (
-                self._read_key[index],
-                self._read_value[index],
-                self._read_by[index],
-            )
+            key, value = self._read_key[index], self._read_value[index]
+            txn = self._read_by[index]
             other = first_updaters.setdefault((key, value), txn)
             if other != txn:
                 text = f"{{0}} and {{1}} both read {shown(value)} in key {self._keys[key]} and then"
@@ -186,12 +183,7 @@ class _Reader:
         return key_type
 
     def _record_read(
-        self,
-        txn: int,
-        key: int,
-        value: Any,
-        writes: dict[int, Any],
-        reads: dict[int, int],
+        self, txn: int, key: int, value: Any, writes: dict[int, Any], reads: dict[int, int]
     ) -> None:
         """Record a read; ``reads`` has the last read of each key that was not written yet."""
         read = len(self._read_by)
@@ -215,15 +207,9 @@ class _Reader:
     def _columns(self) -> Registers:
         versions = list(zip(self._read_key, self._read_value, strict=True))
         writers = [self._writers[key].get(value, _GARBAGE) for key, value in versions]
+        columns = writers, self._read_by, self._read_key, self._write_by, self._write_key
         read_from, read_by, read_key, write_by, write_key = (
-            np.array(column, np.int64)
-            for column in (
-                writers,
-                self._read_by,
-                self._read_key,
-                self._write_by,
-                self._write_key,
-            )
+            np.array(column, np.int64) for column in columns
         )
         is_wrong = (read_from < INITIAL) | (read_from == read_by)
         for read in np.flatnonzero(is_wrong).tolist():
@@ -292,7 +278,6 @@ def sessions_of(registers: Registers, starts: Collection[int] = ()) -> Sessions:
     """One session for each client, and one for each transaction that was observed but not acknowledged.
 
     Args:
-        registers: the transactions.
         starts: transactions that begin a new session of their client.
     """
     client, is_acknowledged = clients(registers)

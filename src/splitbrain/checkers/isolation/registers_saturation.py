@@ -24,7 +24,14 @@ import numpy as np
 import numpy.typing as npt
 
 from splitbrain.checkers.budget import Budget
-from splitbrain.checkers.isolation.components import Ints, Mask, matches, rows, sorted_vertices
+from splitbrain.checkers.isolation.components import (
+    Ints,
+    Mask,
+    matches,
+    rows,
+    sorted_vertices,
+    tuples,
+)
 from splitbrain.checkers.isolation.registers import OutOfBudget, Sessions
 from splitbrain.checkers.isolation.registers_versions import PAIR_BYTES
 
@@ -60,14 +67,12 @@ def saturate(
     Pairs whose order follows from the edges and other pairs are left out.
 
     Args:
-        size: the number of vertices.
         edges: sources and targets of the known edges.
         spans: the chains, by key.
         sessions: of the transactions, which are the first vertices; the edges contain their order.
-        budget: of time and memory.
 
     Raises:
-        OutOfBudget: it is spent.
+        OutOfBudget: the time or memory is used up.
     """
     return _Saturation(size, edges, spans, sessions, budget).pairs()
 
@@ -311,7 +316,6 @@ def schedule(size: int, edges: tuple[Ints, Ints], times: Ints, spans: Spans) -> 
     The cost is that of a topological sort with a heap, O(edges + vertices * log vertices).
 
     Args:
-        size: the number of vertices.
         edges: sources and targets; they have no cycle.
         times: roughly when each vertex happened.
         spans: chains that should not overlap.
@@ -333,13 +337,8 @@ class _Scheduler:
             (2 * spans.key, spans.begun, spans.written),
             (2 * spans.key + 1, spans.visible, spans.read),
         ):
-            has_end = last >= 0
-            for key, vertex, end in zip(
-                keys.tolist(),
-                first.tolist(),
-                np.where(has_end, last, first).tolist(),
-                strict=True,
-            ):
+            ends = np.where(last >= 0, last, first)
+            for key, vertex, end in tuples(keys, first, ends):
                 self._opens[vertex].append(key)
                 self._closes[end].append(key)
         self._open_spans: defaultdict[int, int] = defaultdict(int)

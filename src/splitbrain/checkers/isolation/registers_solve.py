@@ -79,12 +79,11 @@ def contradiction(
         registers: transactions without anomalies of single reads, whose reads alone close no cycle.
         snapshot: search for snapshot isolation, not serializability.
         time: 0 any order; 1 that of each client; 2 real time.
-        budget: of the search.
         starts: transactions that are known not to follow the earlier ones of their client, where that
             is allowed; knowing them only saves time.
 
     Raises:
-        OutOfBudget: it is spent.
+        OutOfBudget: the time or memory is used up.
     """
     if time == _REAL_TIME:
         return _Search(registers, snapshot, time, budget).reason()
@@ -112,8 +111,7 @@ class _Search:
     """One search for a version order.
 
     Args:
-        snapshot: search for snapshot isolation, not serializability.
-        time: as of ``contradiction``.
+        time: the order of time, as in ``contradiction``.
         starts: transactions that need not follow the earlier ones of their client; None to use no
             sessions.
         near: compare only chains that were written at about the same time.

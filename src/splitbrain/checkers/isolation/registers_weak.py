@@ -134,10 +134,8 @@ def _reads_of_known_writers(registers: Registers) -> tuple[Ints, Ints, Ints]:
     matching = np.searchsorted(write_codes, wanted) < np.searchsorted(
         write_codes, wanted, side="right"
     )
-    pair, index = (
-        np.concatenate((pair, other_pair[matching])),
-        np.concatenate((index, other_index[matching])),
-    )
+    pair = np.concatenate((pair, other_pair[matching]))
+    index = np.concatenate((index, other_index[matching]))
     return order[index], writer[pair], first_read[pair]
 
 
@@ -166,12 +164,10 @@ def causal(registers: Registers, before: tuple[Ints, Ints], budget: Budget) -> O
     """Orders that follow from paths of reads and client order.
 
     Args:
-        registers: the transactions.
         before: sources and targets of reads and client order, which have no cycle.
-        budget: of time and memory.
 
     Raises:
-        OutOfBudget: it is spent.
+        OutOfBudget: the time or memory is used up.
     """
     count = len(registers.transactions)
     sessions = sessions_of(registers)
@@ -240,9 +236,5 @@ def _latest_writes(
         in_group = (write >= 0) & (codes[write] // stride == groups[group])
         is_new = in_group & (codes[write] % stride > latest)
         read = read[is_new]
-        yield (
-            writer[write[is_new]],
-            registers.read_from[read],
-            registers.read_key[read],
-            registers.read_by[read],
-        )
+        after, key = registers.read_from[read], registers.read_key[read]
+        yield writer[write[is_new]], after, key, registers.read_by[read]

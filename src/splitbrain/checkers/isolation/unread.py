@@ -15,8 +15,8 @@ import msgspec
 import numpy as np
 
 from splitbrain.checkers.isolation.appends import Appends
-from splitbrain.checkers.isolation.components import Ints, rows
-from splitbrain.checkers.isolation.cycles import SNAPSHOT, Mask, graph_of, inside
+from splitbrain.checkers.isolation.components import Ints, Mask, rows
+from splitbrain.checkers.isolation.cycles import SNAPSHOT, graph_of, inside
 from splitbrain.checkers.isolation.graph import WW, Edges, with_edges
 
 _ROUNDS_MAX: Final = 20
@@ -28,7 +28,6 @@ class Order(msgspec.Struct, frozen=True):
     """The result of the search.
 
     Attributes:
-        fits: an order exists.
         overlap: two transactions that appended to one key, and each began before the other committed,
             so no order exists; None if that was not shown either.
     """

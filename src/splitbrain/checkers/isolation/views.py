@@ -31,13 +31,12 @@ from typing import Final
 import msgspec
 import numpy as np
 
-from splitbrain.checkers.isolation.components import Ints, Reach, tuples
+from splitbrain.checkers.isolation.components import Ints, Mask, Reach, tuples
 from splitbrain.checkers.isolation.cycles import (
     PREFIX,
     SNAPSHOT,
     Cycle,
     Graph,
-    Mask,
     Step,
     graph_of,
     renamed,

@@ -35,7 +35,6 @@ import msgspec
 
 from splitbrain.history.history import History
 
-READS = ("get", "lock", "scan")
 WRITES = ("put", "insert", "delete")
 
 Mode = Literal["optimistic", "pessimistic"]

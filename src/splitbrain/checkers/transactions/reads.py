@@ -40,7 +40,6 @@ class BadRead(msgspec.Struct, frozen=True):
         reader: the number of the transaction.
         step: the index of its step.
         at: the timestamp of the read.
-        value: what it returned.
         observed: the commit timestamp in the reply, or 0.
         due: the version that it should have returned; None if only the kind of the value is wrong.
         kind: ``internal``, ``insert``, or "" if the value decides.
@@ -61,7 +60,6 @@ class Reads(msgspec.Struct):
 
     Attributes:
         judged: how many reads of single keys were compared.
-        bad: wrong reads.
         open: (reader, step) of reads that a transaction with an unknown outcome would explain.
         writers: transactions that are the only explanation of an open read -> the lowest timestamp of
             such a read, and the first event by which such a reader had ended.
@@ -119,11 +117,8 @@ class _Judge:
         start, end = step.scanned
         written_keys = {key for key in writes if within(key, start, end)}
         for key in sorted({*self.lines.keys_in(start, end), *values, *written_keys}):
-            self._compare(
-                txn,
-                BadRead(txn.number, step_number, key, at, values.get(key), 0),
-                writes,
-            )
+            read = BadRead(txn.number, step_number, key, at, values.get(key), 0)
+            self._compare(txn, read, writes)
 
     def _insert(self, txn: Transaction, step_number: int, step: Step) -> None:
         """Check that the key of a committed insert was absent just before its commit."""
@@ -200,11 +195,6 @@ COMPARED_MAX: Final = 2000
 
 Classification = tuple[str, str, Sequence[int]]
 """A kind, the reason, and the operations that show it besides the reader's."""
-
-
-def who(txn: Transaction) -> str:
-    """How texts call a transaction."""
-    return txn.name
 
 
 class Naming:
@@ -310,7 +300,7 @@ class Naming:
         if bad.observed:
             matching = [version for version in matching if version.commit_ts == bad.observed]
         elif bad.value is None:
-            matching.insert(0, Version(0, -1, None))
+            matching.insert(0, NOTHING)
         past = [version for version in matching if version.commit_ts <= bad.at]
         end = self._transactions[bad.reader].end
         for version in matching:
@@ -325,7 +315,7 @@ class Naming:
 
     def _missed_version(self, bad: BadRead) -> Classification:
         """Classify a read of a version older than the one that was due."""
-        due = bad.due or Version(0, -1, None)
+        due = bad.due or NOTHING
         why = f"but the key held {self._version_text(due)}"
         if due.writer < 0:
             return "stale-read", why, ()

@@ -132,12 +132,8 @@ class Timelines:
                 continue
             if any(r.key == key and r.commit_ts == version.commit_ts for r in part.writes):
                 return True
-            survives_collection = version.value is not None and version == self.latest(
-                key, part.safe_point
-            )
-            is_expected = (
-                is_expected or version.commit_ts > part.safe_point or survives_collection
-            )
+            is_kept = version.value is not None and version == self.latest(key, part.safe_point)
+            is_expected |= version.commit_ts > part.safe_point or is_kept
         return False if is_expected else None
 
     def undecided(self, txn: Transaction, key: str, index: int) -> bool:
@@ -276,8 +272,6 @@ def _async_commit_ts(locks: Mapping[str, LockRecord]) -> int:
         return 0
     required_locks = [locks.get(key) for key in (primary.key, *primary.secondaries)]
     async_locks = [lock for lock in required_locks if lock is not None and lock.async_commit]
-    return (
-        max(lock.min_commit_ts for lock in async_locks)
-        if len(async_locks) == len(required_locks)
-        else 0
-    )
+    if len(async_locks) < len(required_locks):
+        return 0
+    return max(lock.min_commit_ts for lock in async_locks)

@@ -102,10 +102,8 @@ class TimestampChecker:
                 replay = new_replay
         lines, reads, count = replay.lines, replay.reads, replay.anomaly_count
         anomalies = replay.anomalies(len(history))
-        stats = _stats(gathered, lines, reads) | {
-            "anomalies": count,
-            "supposed": len(supposed or ()),
-        }
+        stats = _stats(gathered, lines, reads)
+        stats |= {"anomalies": count, "supposed": len(supposed or ())}
         missing_evidence = {
             "acknowledged operations have no timestamp": stats["bare"],
             "acknowledged writers have no commit timestamp": stats["uncertain"],

@@ -220,9 +220,8 @@ class _Devices:
             f"{write.element}, which device {write.invoke.key} wrote at {when(write.invoke)},"
         )
         if read.age_ns is None and (is_own or was_known):
-            return _anomaly(
-                write.element, "lost-element", f"{subject} is not in the cluster", read, write
-            )
+            text = f"{subject} is not in the cluster"
+            return _anomaly(write.element, "lost-element", text, read, write)
         if was_known:
             assert known_by is not None
             text = (
@@ -231,13 +230,8 @@ class _Devices:
             )
             return _anomaly(write.element, "stale-beyond-bound", text, read, write)
         if is_own:
-            return _anomaly(
-                write.element,
-                "stale-read",
-                f"{subject} is missing in its own list",
-                read,
-                write,
-            )
+            text = f"{subject} is missing in its own list"
+            return _anomaly(write.element, "stale-read", text, read, write)
         if last is not None and write.acknowledged < last.invoke.index:
             text = f"{subject} is missing, and {last.element}, which it wrote later, is there"
             return _anomaly(write.element, "out-of-order", text, read, write, last)
