@@ -203,6 +203,12 @@ def test_every_op_comes_back_from_edn(history, tmp_path_factory):
     assert len(ops_as_data(path.read_text())) == len(history)
 
 
+def test_an_empty_function_name_is_not_replaced_by_txn(tmp_path):
+    history = History([Op(process=0, type="invoke", f="", value=[["r", 1, None]])])
+    write_edn(tmp_path / "ops.edn", history)
+    assert read_edn(tmp_path / "ops.edn") == history
+
+
 # --- EDN -> ops -> EDN ---------------------------------------------------------------------------
 
 ATOMS = st.sampled_from(

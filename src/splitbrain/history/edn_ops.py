@@ -269,7 +269,8 @@ def op_of_value(
         raise EdnError(line, "not an operation: expected a map with :process, :type, :f")
     fields = _fields(map_)
     if is_transaction(fields.get("value")):  # Elle needs neither :f nor :process
-        fields["f"] = fields.get("f") or "txn"
+        if fields.get("f") is None:
+            fields["f"] = "txn"
         if fields.get("process") is None and names is not None:
             fields["process"] = names("")
     for name in ("process", "type", "f"):
