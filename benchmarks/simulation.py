@@ -24,7 +24,7 @@ import msgspec
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.testbed import NullJournal, RunInfo
 from splitbrain.env.random import Random
-from splitbrain.harness.driver import MemoryRecorder, drive
+from splitbrain.harness.driver import InMemoryRecorder, drive
 from splitbrain.runner import catalog as catalogs
 from splitbrain.runner.resolve import inside_model, resolve
 from splitbrain.runner.run import run as run_test
@@ -35,7 +35,7 @@ CATALOG = catalogs.builtin()
 def simulate(spec: TestSpec) -> int:
     """Run it without files; the operations that were invoked."""
     test = resolve(spec, CATALOG)
-    recorder = MemoryRecorder()
+    recorder = InMemoryRecorder()
     site = RunInfo(
         spec=spec,
         directory=None,

@@ -10,7 +10,7 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.test import Test
 from splitbrain.contracts.testbed import NullJournal, RunInfo
 from splitbrain.env.random import Random
-from splitbrain.harness.driver import MemoryRecorder, drive
+from splitbrain.harness.driver import InMemoryRecorder, drive
 from splitbrain.runner.catalog import Catalog
 from splitbrain.runner.result import RunResult
 from splitbrain.runner.run import run
@@ -38,9 +38,9 @@ def run_info(spec: TestSpec, directory: object = None, **changes: Any) -> RunInf
     return RunInfo(spec=spec, **{**defaults, **changes})
 
 
-def record_run(test: Test, directory: object = None) -> MemoryRecorder:
+def record_run(test: Test, directory: object = None) -> InMemoryRecorder:
     """Run the whole test, and return what it recorded."""
-    spec, recorder = test.spec, MemoryRecorder()
+    spec, recorder = test.spec, InMemoryRecorder()
     power = "power" in spec.nemesis or any("power" in fault.f for fault in spec.schedule)
     ports = tuple(getattr(test.system, "ports", ()))
     info = run_info(spec, directory, events=recorder.event, power=power, ports=ports)

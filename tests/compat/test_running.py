@@ -4,8 +4,7 @@ from splitbrain.catalog import builtin, resolve
 from splitbrain.commands.run import Finished, run_spec
 from splitbrain.commands.trial import TrialResult, run_trial
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.harness.driver import RunOutcome, run_test
-from splitbrain.harness.record import MemoryRecorder
+from splitbrain.harness.driver import MemoryRecorder, RunOutcome, run_test
 from tests.runs import run_info
 
 SPEC = TestSpec(workload="register", substrate="sim", time_limit_s=2, seed=1)

@@ -13,7 +13,7 @@ from splitbrain.contracts.test import FaultPackage, Test
 from splitbrain.contracts.testbed import NodeCrash, NodeState
 from splitbrain.contracts.workload import Workload
 from splitbrain.errors import Definite, NodeFailed
-from splitbrain.harness.driver import MemoryRecorder, drive
+from splitbrain.harness.driver import InMemoryRecorder, drive
 from splitbrain.harness.generator import mix
 from splitbrain.substrates.sim.loop import SimLoop
 from tests.runs import run_info
@@ -241,7 +241,7 @@ def _workload(final):
     )
 
 
-class ToyRecorder(MemoryRecorder):
+class ToyRecorder(InMemoryRecorder):
     """Also keeps the operations as objects, and how many of them have been flushed."""
 
     def __init__(self):

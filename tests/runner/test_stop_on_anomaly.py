@@ -10,7 +10,7 @@ from click.testing import CliRunner
 from splitbrain.checkers.bands import phase_marks
 from splitbrain.cli import main
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.harness.driver import MemoryRecorder
+from splitbrain.harness.driver import InMemoryRecorder
 from splitbrain.history.jsonl import JsonlWriter
 from splitbrain.history.op import Op
 from splitbrain.results.runs import read_run
@@ -44,7 +44,7 @@ def test_a_simulation_ends_at_the_first_violation_each_time_at_the_same_moment(t
 
 def test_another_process_reads_the_history_as_it_grows(tmp_path):
     test = SimpleNamespace(spec=TestSpec(workload="register", substrate="local"))
-    recorder, stop = MemoryRecorder(), asyncio.Event()
+    recorder, stop = InMemoryRecorder(), asyncio.Event()
     steps = [
         (0, "invoke", "write", 1), (0, "ok", "write", 1),
         (0, "invoke", "write", 2), (0, "ok", "write", 2),

@@ -680,12 +680,12 @@ def _scheduled_fault(invocation: Op, completion: Op) -> ScheduledFault:
     )
 
 
-class MemoryRecorder:
+class InMemoryRecorder:
     """A ``Recorder`` that keeps in memory what a run directory would contain.
 
     Operations are kept as JSON, so that checkers see the same values as in a stored run.
 
-    >>> recorder = MemoryRecorder()
+    >>> recorder = InMemoryRecorder()
     >>> recorder.op(Op(index=0, time_ns=5, process=0, type="invoke", f="cas", value=(1, 2)))
     >>> recorder.history()[0].value
     [1, 2]

@@ -35,7 +35,7 @@ from splitbrain.errors import (
     SplitbrainError,
     Unsupported,
 )
-from splitbrain.harness.driver import MemoryRecorder, Progress, drive
+from splitbrain.harness.driver import InMemoryRecorder, Progress, drive
 from splitbrain.results.anomalies import uncaught_exceptions
 from splitbrain.results.runs import (
     RunRecorder,
@@ -175,7 +175,7 @@ class _Execution:
         self._digest = ""
 
     def record_in_memory(self) -> StoredRun:
-        recorder = MemoryRecorder()
+        recorder = InMemoryRecorder()
         self._record(recorder, Signals())  # never entered, so it installs no handler
         self._digest = hashlib.sha256(recorder.jsonl()).hexdigest()
         return StoredRun(
