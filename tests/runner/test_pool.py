@@ -6,7 +6,9 @@ import subprocess
 import sys
 
 import pytest
+from msgspec.json import encode
 
+from splitbrain.contracts.spec import TestSpec
 from splitbrain.runner import pool as pools
 from splitbrain.runner.pool import WorkerExit, WorkerPool
 from splitbrain.substrates.tools import procfs
@@ -88,3 +90,10 @@ time.sleep(600)
         worker = procfs.read_process(int(parent.stdout.readline()))
         parent.kill()
     wait_for(lambda: not procfs.is_running(worker.pid, worker.start), "the worker's exit")
+
+
+def test_a_worker_encodes_a_spec_as_this_process_does():
+    spec = TestSpec(workload="kv", seed=3, options={"keys": 2})
+    with WorkerPool[str](1) as pool:
+        pool.submit("spec", encode, spec)
+        assert all_results(pool) == {"spec": encode(spec)}

@@ -14,6 +14,7 @@ the workers.
 from __future__ import annotations
 
 import contextlib
+import copyreg
 import json
 import os
 import pickle
@@ -22,7 +23,7 @@ import subprocess
 import sys
 import threading
 from collections.abc import Callable
-from functools import cache
+from functools import cache, partial
 from multiprocessing.connection import Connection, Pipe, wait
 from pathlib import Path
 from queue import SimpleQueue
@@ -30,6 +31,7 @@ from typing import Any, Generic, Self, TypeVar
 
 import msgspec
 
+from splitbrain.contracts.spec import TestSpec
 from splitbrain.env.signals import Signals
 from splitbrain.substrates.tools.child import describe_exit
 
@@ -46,6 +48,22 @@ import importlib, json, sys
 sys.path[:], sys.argv[:], module, connection = json.loads(sys.argv[1])
 importlib.import_module(module).serve(connection)
 """
+
+
+def _reduce_spec(spec: TestSpec) -> tuple[Callable[[], TestSpec], tuple[()]]:
+    """Pickle a spec without its defaults, so that a worker writes the same spec.json as this process.
+
+    msgspec omits a value only if it is the default object itself, and not an unpickled copy of it.
+    """
+    values = {
+        field.name: value
+        for field in msgspec.structs.fields(spec)
+        if (value := getattr(spec, field.name)) is not field.default
+    }
+    return partial(TestSpec, **values), ()
+
+
+copyreg.pickle(TestSpec, _reduce_spec)
 
 
 class WorkerExit(msgspec.Struct, frozen=True):
