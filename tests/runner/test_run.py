@@ -9,6 +9,7 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import Unsupported
 from splitbrain.results.runs import read_run
 from splitbrain.runner import catalog as catalogs
+from splitbrain.substrates.sim.loop import Deadlock, SimLoop
 from tests.runs import run_in_memory, run_stored
 
 
@@ -45,3 +46,15 @@ def test_places_are_those_of_one_run():
     assert first == second
     assert first["txn-write-conflict"]
     assert first.keys() <= PLACES.keys()
+
+
+def test_ctrl_c_is_not_hidden_by_an_error_of_the_cleanup(monkeypatch):
+    def interrupted(_loop, _main):
+        try:
+            raise KeyboardInterrupt
+        finally:
+            raise Deadlock("nothing is ready")
+
+    monkeypatch.setattr(SimLoop, "run", interrupted)
+    with pytest.raises(KeyboardInterrupt):
+        run_in_memory(TestSpec(workload="register", substrate="sim"), catalogs.builtin())

@@ -176,7 +176,13 @@ class _Execution:
 
     def record_in_memory(self) -> StoredRun:
         recorder = InMemoryRecorder()
-        self._record(recorder, Signals())  # never entered, so it installs no handler
+        try:
+            self._record(recorder, Signals())  # never entered, so it installs no handler
+        except Exception as error:
+            # Ctrl-C can stop a simulation at any instruction, and its cleanup may then fail.
+            if _follows_interrupt(error):
+                raise KeyboardInterrupt from None
+            raise
         self._digest = hashlib.sha256(recorder.jsonl()).hexdigest()
         return StoredRun(
             path=Path(),
@@ -302,6 +308,12 @@ class _Execution:
             digest=self._digest,
             in_memory=None if directory else recording,
         )
+
+
+def _follows_interrupt(error: BaseException | None) -> bool:
+    while error is not None and not isinstance(error, KeyboardInterrupt):
+        error = error.__context__
+    return error is not None
 
 
 @contextmanager
