@@ -94,6 +94,7 @@ class Result(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The result of one checker.
 
     Attributes:
+        verdict: valid, invalid or unknown.
         summary: one sentence.
         reason: for unknown, a fixed word: ``budget``, ``vacuous``, ``no-effect`` ...
         anomalies: the evidence; not empty when invalid.
