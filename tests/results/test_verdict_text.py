@@ -325,9 +325,8 @@ def test_every_kind_makes_a_noun(kind: str) -> None:
 
 def test_no_kind_is_forgotten() -> None:
     """All kinds that isolation levels forbid, the manual lists, or checkers have in their code."""
-    manual_section = (
-        (ROOT / "docs/checking.md").read_text().partition("What an anomaly is called")[2]
-    )
+    manual = (ROOT / "docs/checking.md").read_text()
+    manual_section = manual.partition("What an anomaly is called")[2].partition("\n## ")[0]
     rows = [
         line.split("|")[1] for line in manual_section.splitlines() if line.startswith("| `")
     ]
