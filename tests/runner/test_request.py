@@ -150,3 +150,9 @@ print(signal.getsignal(signal.SIGINT) is signal.default_int_handler)
         check=False,
     )
     assert (completed.stdout.splitlines(), completed.stderr) == ([printed, "True"], "")
+
+
+def test_a_list_is_a_comma_separated_option():
+    options = {"targets": ["leader", "one"]}
+    result = run("register", on="sim", time_limit=1, seed=1, options=options, store=None)
+    assert result.spec.options["targets"] == "leader,one"

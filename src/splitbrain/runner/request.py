@@ -200,7 +200,10 @@ def _validated(given: Mapping[str, Any], defaults: Mapping[str, Any]) -> dict[st
     if settings["workload"] is None:
         raise RequestError('no workload is named; say workload="register", for instance')
     if isinstance(settings["options"], Mapping):
-        settings["options"] = {name: str(value) for name, value in settings["options"].items()}
+        settings["options"] = {
+            name: ",".join(map(str, value)) if isinstance(value, list | tuple) else str(value)
+            for name, value in settings["options"].items()
+        }
     for name, value in settings.items():
         setting = SETTINGS[name]
         if name in _NOT_ONLY_TEXT or value is setting.default:

@@ -206,7 +206,7 @@ def with_checks(spec: TestSpec, system: System) -> TestSpec:
     checks = sorted(system.checks)
     if not checks or RunOptions.given(spec).check is not None or len(spec.nodes) < 2:
         return spec
-    options = {**spec.options, "check": ",".join(checks)}
+    options = {**spec.options, **RunOptions.named(check=",".join(checks))}
     return msgspec.structs.replace(spec, options=options)
 
 
