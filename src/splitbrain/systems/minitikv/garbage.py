@@ -81,8 +81,6 @@ class GarbageCollector:
 
     Args:
         client: the driver's own.
-        driver_class: runs one round.
-        times: when rounds run.
         list_all: lists the content of every region, confirmed by its leader.
     """
 

@@ -63,20 +63,14 @@ class Records:
                 continue
             conf_version, version = region["epoch"]
             request = ListRecords(Context(region["id"], conf_version, version))
-            reply = await self._ask(node, request)
+            try:
+                reply = await self._caller().call(node, request, timeout_s=self._timeout_s)
+            except (ConnectionError, TimeoutError, EOFError) as error:
+                raise Definite("no-dump", str(error)) from error
             if reply.region_error is not None:
                 raise Definite("no-dump", f"region {region['id']}: {reply.region_error}")
             parts.append(part_of(region["id"], reply))
         return parts
-
-    async def _ask(self, node: str, request: ListRecords) -> ListRecordsReply:
-        try:
-            reply: ListRecordsReply = await self._caller().call(
-                node, request, timeout_s=self._timeout_s
-            )
-        except (ConnectionError, TimeoutError, EOFError) as error:
-            raise Definite("no-dump", str(error)) from error
-        return reply
 
 
 def _key_text(key: bytes) -> str:

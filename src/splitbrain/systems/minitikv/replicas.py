@@ -31,7 +31,6 @@ class ReplicaCheck:
     """One check of all regions.
 
     Args:
-        testbed: where the stores run.
         nodes: names of the stores, by their ids.
         limit_s: how long to wait for replicas.
         poll_s: the interval between requests.
@@ -85,9 +84,8 @@ class ReplicaCheck:
                 else {}
             )
             is_recovering = steps and self._pacer.monotonic_ns() < self._half_ns
-            if all(leaders.values()) and leaders and not is_recovering:
-                break
-            if not await self._wait():
+            is_ready = leaders and all(leaders.values()) and not is_recovering
+            if is_ready or not await self._wait():
                 break
         if (
             self._recovery
@@ -173,10 +171,8 @@ class ReplicaCheck:
         while True:
             requests = (self._ask(node, "hash-node", **entry) for node in nodes)
             roots = dict(zip(nodes, await asyncio.gather(*requests), strict=True))
-            pending_roots = [
-                r for r in roots.values() if r.get("state", "pending") == "pending"
-            ]
-            if not pending_roots or not await self._wait():
+            states = [root.get("state", "pending") for root in roots.values()]
+            if "pending" not in states or not await self._wait():
                 return roots
 
     async def _find_differences(
@@ -201,9 +197,8 @@ class ReplicaCheck:
                 for node, answer in answers.items()
                 if answer.get("state") == "hashed"
             }
-            if (
-                len(children) > 1
-            ):  # else a store has died meanwhile, and only the roots can be compared
+            # With fewer, a store has died meanwhile, and only the roots can be compared.
+            if len(children) > 1:
                 diffs += await self._find_differences(entry, child_path, children)
         return diffs
 
@@ -226,18 +221,12 @@ def differences(nodes: Nodes) -> list[dict[str, Any]]:
             continue
         column = Column(column_id)
         key, version = _key_and_version(column, bytes.fromhex(stored_key))
+        held = {
+            node: _value_text(column, bytes.fromhex(values[node])) if node in values else None
+            for node in nodes
+        }
         diffs.append(
-            {
-                "column": column.name.lower(),
-                "key": key,
-                "version": version,
-                "held": {
-                    node: _value_text(column, bytes.fromhex(values[node]))
-                    if node in values
-                    else None
-                    for node in nodes
-                },
-            }
+            {"column": column.name.lower(), "key": key, "version": version, "held": held}
         )
     return diffs
 
@@ -311,8 +300,7 @@ def unfinished_steps(
     """By region, what must still happen until it is as safe as before the faults.
 
     Args:
-        leaders: the status of each region.
-        replicas: that of each replica.  One that was removed before its first snapshot came has no
+        replicas: one that was removed before its first snapshot came has no
             epoch: it has no data, and knows no other replica that could tell it.
         target_replicas: how many a placement driver keeps of each region; 0: there is no driver.
 

@@ -99,9 +99,8 @@ class RunningMinitikv:
         self._random = random
         self._pacer = pacer
         self._plans = plans
-        config = next(plan.store for plan in plans.values() if plan.store is not None)
-        self._config = config
-        self._stores = config.nodes
+        self._config = next(plan.store for plan in plans.values() if plan.store is not None)
+        self._stores = self._config.nodes
         self._options = options = SessionOptions.of(spec)
         self._resilience = ResilienceOptions.of(spec)
         self._raw_options = RawOptions(
@@ -190,12 +189,9 @@ class RunningMinitikv:
         return True
 
     async def _statuses(self) -> Mapping[str, Mapping[str, Any]]:
-        statuses = await asyncio.gather(*map(self._status, self._testbed.nodes.values()))
-        return {
-            name: status
-            for name, status in zip(self._testbed.nodes, statuses, strict=True)
-            if status
-        }
+        nodes = self._testbed.nodes
+        statuses = await asyncio.gather(*map(self._status, nodes.values()))
+        return {name: status for name, status in zip(nodes, statuses, strict=True) if status}
 
     async def _status(self, node: Node) -> Mapping[str, Any]:
         if node.state().status != "running":
@@ -289,8 +285,6 @@ class RunningMinitikv:
 
     async def _compare(self, recovery: bool = False) -> list[dict[str, Any]]:
         """Compare the replicas of each region; ``recovery``: after it has recovered."""
-        tick_s = self._config.tick_ns / 1e9
-        limit_s = max(2 * self._op_timeout_s, 4 * self._config.election_timeout_s)
         safe_point = (
             self._get_garbage_collector().safe_point if self._garbage_times.any else None
         )
@@ -298,8 +292,8 @@ class RunningMinitikv:
             self._testbed,
             self._stores,
             self._pacer,
-            limit_s=limit_s,
-            poll_s=tick_s,
+            limit_s=max(2 * self._op_timeout_s, 4 * self._config.election_timeout_s),
+            poll_s=self._config.tick_ns / 1e9,
             growing=RunOptions.given(self._spec).compare_every_s is not None,
             recovery=recovery,
             target_replicas=max(
@@ -338,7 +332,6 @@ class RunningMinitikv:
         coordinator: Coordinator | None = None,
     ) -> TxnClient:
         bugs = self._spec.bugs
-        labels = labels_of(self._spec, home) if home else ()
         return with_bugs(TxnClient, bugs)(
             SharedCaller(self._shared_caller(home)),
             self._pacer,
@@ -347,7 +340,7 @@ class RunningMinitikv:
             options=ClientOptions(
                 op_timeout_s=op_timeout_s,
                 home=home,
-                labels=labels,
+                labels=labels_of(self._spec, home) if home else (),
                 safe_window_ms=self._options.safe_window_ms,
                 **self._resilience.client_fields(),
             ),

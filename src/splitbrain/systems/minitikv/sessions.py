@@ -66,7 +66,6 @@ class KvSession:
     """One session; see :class:`splitbrain.contracts.workload.Kv`.
 
     Args:
-        client: of this session alone.
         prefix: before each key, if the cluster has other keys, too.
     """
 
@@ -104,7 +103,6 @@ class SharedCaller:
     """A caller that many sessions use: closing a session leaves it open."""
 
     def __init__(self, caller: Caller) -> None:
-        self._caller = caller
         self.call = caller.call
 
     async def close(self) -> None:
@@ -149,7 +147,6 @@ class TxnSession:
     """One session; see :class:`splitbrain.contracts.workload.Transactions`.
 
     Args:
-        client: of this session alone.
         list_parts: lists the content of the regions that the node leads.
         lock_ttl_ms: the time to live of a lock whose client is silent.
         limit_s: how long a transaction may last.
@@ -389,10 +386,8 @@ class VariedKvSession(KvSession):
         if self._recent_keys.choice("put", "batch") == "put":
             await super().put(key, value)
         else:
-            value = encoded(value)
-            await self._client.batch_put(
-                [(batch_key, value) for batch_key in self._batch_keys(key)]
-            )
+            pairs = [(batch_key, encoded(value)) for batch_key in self._batch_keys(key)]
+            await self._client.batch_put(pairs)
 
     async def delete(self, key: str) -> None:
         if self._recent_keys.choice("delete", "batch") == "delete":

@@ -34,11 +34,7 @@ _TIMEOUT = aiohttp.ClientTimeout(total=35)
 
 
 class Refusal(Exception):
-    """The API server has refused a call.
-
-    Attributes:
-        code: its HTTP status.
-    """
+    """The API server has refused a call; ``code`` is the HTTP status."""
 
     def __init__(self, code: int, message: str) -> None:
         super().__init__(message)

@@ -101,8 +101,6 @@ class Reconciliation:
     """Observes one cluster once, and takes the step that follows.
 
     Args:
-        api: the cluster's objects.
-        owner: its custom resource.
         image: of its nodes.
         body: the custom resource as it was read.
         elasticity: what the rules remember of the cluster.
@@ -157,7 +155,8 @@ class Reconciliation:
                 if not items.services:
                     await self._api.create(SERVICES, objects.service(self._owner))
                 if not is_created:
-                    await self._create_first_claims(spec, items)
+                    for node in _first_nodes(spec):
+                        await self._create_missing_claim(node, spec, items)
                     is_created = True  # a later step creates each Pod that is rejected now
                     await self._create_first_pods(spec, observation)
                 elif (step := rollout.next_step(spec, observation)) is not None:
@@ -220,10 +219,11 @@ class Reconciliation:
 
     # -- steps -----------------------------------------------------------------------------------
 
-    async def _create_first_claims(self, spec: ResourceSpec, items: Objects) -> None:
-        for node in _first_nodes(spec):
-            if not _node_objects(node, items.claims):
-                await self._api.create(CLAIMS, objects.claim(self._owner, spec, node))
+    async def _create_missing_claim(
+        self, node: str, spec: ResourceSpec, items: Objects
+    ) -> None:
+        if not _node_objects(node, items.claims):
+            await self._api.create(CLAIMS, objects.claim(self._owner, spec, node))
 
     async def _create_first_pods(self, spec: ResourceSpec, observation: Observation) -> None:
         missing_nodes = [node for node in _first_nodes(spec) if node not in observation.pods]
@@ -235,14 +235,6 @@ class Reconciliation:
             f"{spec.stores} stores, and {spec.placement_drivers} of the placement driver"
         )
         self.events.append(("Normal", "Created", f"created {node_counts}"))
-
-    async def _create_node(
-        self, node: str, spec: ResourceSpec, observation: Observation, items: Objects
-    ) -> None:
-        if not _node_objects(node, items.claims):
-            await self._api.create(CLAIMS, objects.claim(self._owner, spec, node))
-        if not _node_objects(node, items.pods):
-            await self._create_pod(node, spec, observation)
 
     async def _create_pod(
         self, node: str, spec: ResourceSpec, observation: Observation
@@ -259,12 +251,12 @@ class Reconciliation:
         items: Objects,
         driver: PlacementDriver,
     ) -> None:
-        pods, claims = (
-            _node_objects(step.node, items.pods),
-            _node_objects(step.node, items.claims),
-        )
+        pods = _node_objects(step.node, items.pods)
+        claims = _node_objects(step.node, items.claims)
         if step.action == "add-store":
-            await self._create_node(step.node, spec, observation, items)
+            await self._create_missing_claim(step.node, spec, items)
+            if not pods:
+                await self._create_pod(step.node, spec, observation)
         elif step.action == "restart" and not pods:
             await self._create_pod(step.node, spec, observation)
         elif step.action == "restart":  # the next reconciliation creates a new Pod
@@ -294,10 +286,8 @@ def _skip_deleted(spec: ClusterSpec, state: ClusterState, items: Objects) -> Clu
     The Pod of a machine that is down remains, maybe for ever; other steps do not wait for it.
     """
     while (step := next_step(spec, state)) is not None:
-        pods, claims = (
-            _node_objects(step.node, items.pods),
-            _node_objects(step.node, items.claims),
-        )
+        pods = _node_objects(step.node, items.pods)
+        claims = _node_objects(step.node, items.claims)
         if step.action == "stop-store" and all(map(is_deleted, pods)):
             stores = [replace(s, ended=s.ended or s.name == step.node) for s in state.stores]
         elif step.action == "remove-store" and all(map(is_deleted, (*pods, *claims))):

@@ -137,12 +137,9 @@ def observe(
     """Combine what Kubernetes, the placement driver and the old status say.
 
     Args:
-        spec: what the cluster follows.
-        pods: its Pods.
-        claims: its volume claims; a store that has one is part of the cluster.
+        claims: the volume claims; a store that has one is part of the cluster.
         topology: what the placement driver's leader reports; None if it does not answer.
         old_nodes: the nodes at the last reconciliation.
-        now: the time.
     """
     is_bootstrapped = bool(topology and topology.regions) or any(
         node.regions for node in old_nodes
@@ -168,20 +165,18 @@ def observe(
     regions = topology.regions if topology else ()
     peers = Counter(peer.store_id for pd_region in regions for peer in pd_region.region.peers)
     last = max(map(store_number, (*stores, *present)), default=0)
+    unused_names = [
+        name
+        for name in _common_names(spec, pods, last)
+        if name not in present and name not in stores
+    ]
     state = ClusterState(
         stores=tuple(
             nodes.store(name, stores.get(name), peers)
             for name in sorted(present, key=store_number)
         ),
         drivers=tuple(nodes.driver(name) for name in member_names(spec)),
-        spares=spares(
-            spec,
-            [
-                name
-                for name in _common_names(spec, pods, last)
-                if name not in present and name not in stores
-            ],
-        ),
+        spares=spares(spec, unused_names),
         reachable=topology is not None,
         incomplete=region_counts.incomplete if region_counts else 0,
         leaderless=region_counts.leaderless if region_counts else 0,
@@ -371,10 +366,11 @@ def pod_problems(node: str, pod: Object, now: datetime) -> Iterator[Problem]:
         yield _problem(node, scheduled, "Unschedulable")
     if status.get("phase") == "Failed":
         yield _problem(node, status, "PodFailed")
-    for container in (
+    containers = (
         *status.get("initContainerStatuses", ()),
         *status.get("containerStatuses", ()),
-    ):
+    )
+    for container in containers:
         state = container.get("state", {})
         waiting, terminated = state.get("waiting", {}), state.get("terminated", {})
         if waiting.get("reason") and waiting["reason"] not in _NORMAL_WAITS:

@@ -106,11 +106,7 @@ def _last_wish(status: Mapping[str, Any]) -> Wish:
 
 
 async def operate(image: str, namespace: str) -> None:
-    """Run until cancelled.
-
-    Args:
-        image: of the nodes.
-        namespace: whose clusters the operator manages.
+    """Manage the clusters of a namespace until cancelled; ``image`` is that of their nodes.
 
     Raises:
         HostError: no API server is known.

@@ -54,12 +54,8 @@ def status_of(
     """The whole status.
 
     Args:
-        spec: what the cluster follows.
-        observation: how it is.
         problem: a spec that was refused, or a call that was: the cause of ``Degraded``.
-        old_status: the status so far.
         generation: of the resource that was read.
-        now: the time.
     """
     progressing = _progressing(spec, observation)
     if problem and not progressing.holds:  # the cluster follows an earlier spec
@@ -70,16 +66,14 @@ def status_of(
         "Progressing": progressing,
         "Degraded": degraded,
     }
-    stores = observation.state.stores
+    stores, regions = observation.state.stores, observation.regions
     return {
         "observedGeneration": generation,
         "message": degraded.message if degraded.holds else progressing.message,
         "readyStores": sum(s.membership == "up" and not s.silent_s for s in stores),
         "wantedStores": min(max(spec.stores, observation.state.wish.stores), spec.store_limit),
         "wantedReason": observation.state.wish.reason,
-        "regions": observation.regions.total
-        if observation.regions
-        else old_status.get("regions", 0),
+        "regions": regions.total if regions else old_status.get("regions", 0),
         "applied": msgspec.json.encode(spec).decode(),
         "nodes": [msgspec.to_builtins(node) for node in observation.nodes],
         "conditions": conditions(
@@ -98,11 +92,9 @@ def conditions(
     result = []
     for kind, new_condition in conditions_by_type.items():
         status_text = "Unknown" if new_condition.holds is None else str(new_condition.holds)
-        old_condition = condition(old_conditions, kind)
+        old = condition(old_conditions, kind)
         transition_time = (
-            old_condition.get("lastTransitionTime")
-            if old_condition.get("status") == status_text
-            else None
+            old.get("lastTransitionTime") if old.get("status") == status_text else None
         )
         result.append(
             {

@@ -123,7 +123,6 @@ def simulate(
     Args:
         spec: the cluster; its disks are a fifth full at first.
         growth: from the share of the time that has passed to the factor by which data have grown.
-        days: how many to simulate.
         seed: of the regions' sizes.
         until_full: stop when a disk is full.
     """
@@ -349,12 +348,8 @@ class _Stores:
         if not self._spec.cpus:
             return None
         daytime = 1 + 0.3 * math.sin(2 * math.pi * self.time_s / DAY_S)
-        needed_cpus = (
-            self._spec.cpus
-            * _FIRST_CPU_USE
-            * used[store_id]
-            / (_FIRST_DISK_USE * self.disk_size)
-        )
+        first_used = _FIRST_DISK_USE * self.disk_size
+        needed_cpus = self._spec.cpus * _FIRST_CPU_USE * used[store_id] / first_used
         return min(1.0, daytime * needed_cpus / self._cpus[store_id])
 
     async def carry_out(self, step: plan.Step) -> None:

@@ -42,7 +42,6 @@ class Reconciler:
     """The loop.
 
     Args:
-        platform: runs the cluster.
         spec: what the cluster should be like; the attribute may be changed at any time.
         report: called with a line for each step, each failure, and each disk that will soon be full.
         now_s: a monotonic clock, in seconds.
@@ -115,9 +114,7 @@ class Reconciler:
         self._reported_unmet = bool(wish.unmet)
         if not wish.full_s:
             return
-        remaining_s, name = min(
-            (remaining_s, name) for name, remaining_s in wish.full_s.items()
-        )
+        remaining_s, name = min((seconds, name) for name, seconds in wish.full_s.items())
         for limit_s in _FULL_SOON_S:
             if remaining_s > 2 * limit_s:
                 self._warned_limits_s.discard(limit_s)

@@ -65,7 +65,6 @@ class Step(msgspec.Struct, frozen=True, kw_only=True):
             ``remove-store``: end the process of a store without data, and delete its files;
             ``set-cpus``: let the store use ``cpus`` cores.
         node: the store, or the member of the placement driver.
-        reason: why, for people.
         site: of a new store.
     """
 
@@ -104,9 +103,7 @@ class _Decision:
         up_stores = [store for store in state.stores if store.membership == "up"]
         self._serving_stores = [store for store in up_stores if not store.silent_s]
         self._lost_stores = [store for store in state.stores if self._is_lost(store)]
-        self._present_stores = [
-            store for store in state.stores if store not in self._lost_stores
-        ]
+        self._present_stores = [s for s in state.stores if s not in self._lost_stores]
         """All stores that are not lost."""
         self._active_stores = [
             s for s in self._present_stores if s.membership in ("joining", "up")
@@ -181,10 +178,8 @@ class _Decision:
             or f"{len(self._active_stores)} of {self._target_count} stores are there"
         )
         if self._lost_stores:
-            reason += (
-                f", {_names(self._lost_stores)} "
-                f"{'is' if len(self._lost_stores) == 1 else 'are'} lost"
-            )
+            verb = "is" if len(self._lost_stores) == 1 else "are"
+            reason += f", {_names(self._lost_stores)} {verb} lost"
         leaving_stores = [
             s for s in self._present_stores if s.membership == "leaving" and not s.silent_s
         ]
@@ -192,10 +187,8 @@ class _Decision:
             fullest = max(leaving_stores, key=lambda store: (store.regions, store.name))
             return Step(action="keep-store", node=fullest.name, reason=reason)
         if len(self._present_stores) >= self._spec.store_limit:
-            return (
-                "waiting for "
-                f"{_names(s for s in self._present_stores if s not in self._active_stores)}"
-            )
+            inactive_stores = [s for s in self._present_stores if s not in self._active_stores]
+            return f"waiting for {_names(inactive_stores)}"
         counts = Counter(store.site for store in self._active_stores)
         spares = sorted(self._state.spares, key=lambda spare: counts[spare.site])
         if not spares:
@@ -223,9 +216,7 @@ class _Decision:
         if leaving_stores:
             return f"waiting until the data of {_names(leaving_stores)} are on other stores"
         if len(self._serving_stores) < len(self._active_stores):
-            silent_stores = [
-                store for store in self._active_stores if store not in self._serving_stores
-            ]
+            silent_stores = [s for s in self._active_stores if s not in self._serving_stores]
             has_sole_replica = self._spec.replicas == 1 and any(
                 s.membership == "up" for s in silent_stores
             )

@@ -131,9 +131,8 @@ class Elasticity:
             return
         for rule in spec.rules:
             load = sum(metric(rule, store) or 0.0 for store in active_stores)
-            if rule.action == "add-store" and load > SCALE_IN_LOAD * rule.above * (
-                len(active_stores) - 1
-            ):
+            limit = SCALE_IN_LOAD * rule.above * (len(active_stores) - 1)
+            if rule.action == "add-store" and load > limit:
                 return
         self._stores -= 1
         self._reason = f"{self._stores} stores are enough"

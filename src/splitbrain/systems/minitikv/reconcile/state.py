@@ -11,7 +11,6 @@ class StoreState(msgspec.Struct, frozen=True, kw_only=True):
     """One store.
 
     Attributes:
-        name: such as ``n4``.
         membership: ``joining``: started, and not yet known to the placement driver; ``up``;
             ``leaving``: its data are moved to others; ``gone``: it holds no data any more.
         ended: its process has ended, and the next step may restart it; never set where something
@@ -60,7 +59,6 @@ class Wish(msgspec.Struct, frozen=True, kw_only=True):
 
     Attributes:
         stores: how many; 0: no more than the specification.
-        reason: why.
         cpus: by store, the cores that it should have, and why.
         unmet: which rules ask for more stores than there may be; empty: none.
         full_s: by store, the seconds until its disk will be full.

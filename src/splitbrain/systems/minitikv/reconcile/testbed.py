@@ -34,9 +34,7 @@ class TestbedPlatform:
 
     Args:
         testbed: its nodes include the spares.
-        running: the minitikv on it.
         stores: names of all stores, including later ones, in the order of their IDs.
-        site_of: the site of a store.
         owns_processes: False: others restart ended processes, and end those of removed stores.
         removed: stores that were removed earlier.
         forget: called when a store has been removed.

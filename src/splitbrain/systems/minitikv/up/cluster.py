@@ -88,8 +88,9 @@ class Shape(msgspec.Struct, frozen=True, kw_only=True):
     def plan(self, node: str) -> NodePlan:
         stores, members = self.names, self.members
         replicas = min(5, self.stores - 1 + self.stores % 2)
-        store = (
-            StoreConfig(
+        store = member = None
+        if node in stores:
+            store = StoreConfig(
                 node=node,
                 nodes=stores,
                 scale=SCALE,
@@ -97,19 +98,31 @@ class Shape(msgspec.Struct, frozen=True, kw_only=True):
                 pd=members,
                 first_stores=stores[:replicas],
             )
-            if node in stores
-            else None
-        )
-        member = (
-            PdConfig(node=node, nodes=members, scale=SCALE, replicas=replicas)
-            if node in members
-            else None
-        )
+        if node in members:
+            member = PdConfig(node=node, nodes=members, scale=SCALE, replicas=replicas)
         return NodePlan(store, member, stores)
 
     def claim(self, directory: Path) -> None:
         """Claim the directory for this cluster, or refuse it if it holds another one."""
-        _check_shape(directory / "up.json", self)
+        path = directory / "up.json"
+        if not path.exists():
+            if (directory / "data").exists():
+                raise RequestError(
+                    f"{directory} holds data of something else; choose another --dir"
+                )
+            path.write_bytes(msgspec.json.encode(self) + b"\n")
+            return
+        try:
+            stored = decode_record(path.read_bytes(), Shape)
+        except msgspec.MsgspecError as error:
+            raise RequestError(
+                f"{path}: {error}; remove that directory, or choose another"
+            ) from error
+        if stored != self:
+            raise RequestError(
+                f"{directory} holds a cluster of --mode {stored.mode} --stores {stored.stores} "
+                f"--pds {stored.pds} --pd {stored.pd}; start it so, or choose another --dir"
+            )
 
     def visible_stores(self, testbed: Testbed) -> tuple[str, ...]:
         """The stores that the user sees."""
@@ -313,29 +326,6 @@ def _user_directory(directory: Path, shape: Form) -> Iterator[str]:
         os.close(handle)
 
 
-def _check_shape(path: Path, shape: Shape) -> None:
-    """Refuse a directory with the data of another cluster; write up.json in a new one."""
-    if not path.exists():
-        if (path.parent / "data").exists():
-            raise RequestError(
-                f"{path.parent} holds data of something else; choose another --dir"
-            )
-        path.write_bytes(msgspec.json.encode(shape) + b"\n")
-        return
-    try:
-        stored_shape = decode_record(path.read_bytes(), Shape)
-    except msgspec.MsgspecError as error:
-        raise RequestError(
-            f"{path}: {error}; remove that directory, or choose another"
-        ) from error
-    if stored_shape != shape:
-        raise RequestError(
-            f"{path.parent} holds a cluster of --mode {stored_shape.mode} "
-            f"--stores {stored_shape.stores} --pds {stored_shape.pds} --pd {stored_shape.pd}; "
-            "start it so, or choose another --dir"
-        )
-
-
 async def _serve(
     shape: Form, run_info: RunInfo, viewer: Viewer, stop: asyncio.Event, servers: ServerOptions
 ) -> None:
@@ -499,13 +489,11 @@ def cluster_status(addresses: dict[str, str], statuses: dict[str, Any]) -> Clust
 
 def has_leader(statuses: dict[str, Any]) -> bool:
     """Whether the placement driver knows the leader of any region."""
-    members = [status.get("member", {}) for status in statuses.values()]
-    stores = [
-        store
-        for member in members
-        for store in member.get("cluster", {}).get("stores", {}).values()
-    ]
-    return any(store["leaders"] for store in stores)
+    return any(
+        store["leaders"]
+        for status in statuses.values()
+        for store in status.get("member", {}).get("cluster", {}).get("stores", {}).values()
+    )
 
 
 async def node_statuses(testbed: Testbed) -> dict[str, Any]:

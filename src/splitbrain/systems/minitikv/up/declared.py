@@ -58,11 +58,7 @@ _MEASURE_S = 10.0
 
 
 class Declared:
-    """Implements ``cluster.Form`` for the file at ``path``.
-
-    Args:
-        mode: ``txn`` or ``raw``.
-    """
+    """Implements ``cluster.Form`` for the file at ``path``; ``mode`` is ``txn`` or ``raw``."""
 
     def __init__(self, path: Path, mode: str) -> None:
         self.mode = mode
@@ -157,7 +153,9 @@ class Declared:
             site_of=partial(site_of, self.spec),
             removed=removed,
             measure=_DiskUsage(self, data_directories),
-            forget=lambda name: asyncio.to_thread(_remove_directory, data_directories[name]),
+            forget=lambda name: asyncio.to_thread(
+                shutil.rmtree, data_directories[name], ignore_errors=True
+            ),
         )
         wish = read_state(self._directory).wish
         loop = Reconciler(platform, self.spec, viewer.stepped, time.monotonic, wish)
@@ -254,10 +252,6 @@ def _used_bytes(path: Path) -> int:
         for directory, _, names in os.walk(path):
             total += sum((Path(directory) / name).stat().st_size for name in names)
     return total
-
-
-def _remove_directory(path: Path) -> None:
-    shutil.rmtree(path, ignore_errors=True)
 
 
 def _file_bytes(path: Path) -> bytes:
