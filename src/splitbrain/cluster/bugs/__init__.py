@@ -32,9 +32,8 @@ def all_bugs() -> Mapping[str, Sequence[type[SeededBug]]]:
     for file in iter_modules(__path__):
         module = import_module(f"{__name__}.{file.name}")
         for value in vars(module).values():
-            if getattr(value, "__module__", "") == module.__name__ and getattr(
-                value, "name", ""
-            ):
+            is_defined_here = getattr(value, "__module__", "") == module.__name__
+            if is_defined_here and getattr(value, "name", ""):
                 bugs.setdefault(value.name, []).append(value)
     return bugs
 

@@ -17,11 +17,7 @@ class AckOnAppend(RaftBug):
     id = "R25"
     name = "ack-on-append"
     anomalies = ("lost-write", "stale-read", "not-linearizable")
-    finding = Finding(
-        nemesis=("partition",),
-        harmless=("clock",),
-        share=20,
-    )
+    finding = Finding(nemesis=("partition",), harmless=("clock",), share=20)
 
     def _await_round(self, index: int, context: bytes) -> None:
         """Reads wait for all acknowledged writes, so the bug has no effect while the leader lives."""

@@ -19,11 +19,7 @@ class AppendNoFsync(RaftBug):
     id = "R03"
     name = "append-no-fsync"
     anomalies = ("lost-write", "stale-read", "not-linearizable", "node-crash")
-    finding = Finding(
-        nemesis=("power",),
-        harmless=("kill",),
-        share=20,
-    )
+    finding = Finding(nemesis=("power",), harmless=("kill",), share=20)
 
     def _send_append_ack(self, to: str, index: int) -> None:
         if index > self.log.stable:

@@ -20,11 +20,7 @@ class CommitTsEarly(CountedBug, Committer):
     id = "P14"
     name = "commit-ts-early"
     anomalies = UNSTABLE_SNAPSHOT
-    finding = Finding(
-        workload="bank",
-        spec={"time_limit_s": 5.0},
-        share=20,
-    )
+    finding = Finding(workload="bank", spec={"time_limit_s": 5.0}, share=20)
 
     async def _prewrite_phase(self, budget: RetryBudget) -> bool:
         self._early_ts = await self.timestamp(budget)

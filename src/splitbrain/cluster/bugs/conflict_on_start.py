@@ -18,11 +18,7 @@ class ConflictOnStart(MvccBug):
     id = "P02"
     name = "conflict-on-start"
     anomalies = ("lost-update", "write-overlap", "wrong-total")
-    finding = Finding(
-        workload="bank",
-        spec={"time_limit_s": 5.0},
-        share=20,
-    )
+    finding = Finding(workload="bank", spec={"time_limit_s": 5.0}, share=20)
 
     def _conflicts(
         self, draft: Draft, key: bytes, newest_version: Version, start_ts: int

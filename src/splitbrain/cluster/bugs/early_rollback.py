@@ -20,10 +20,7 @@ class EarlyRollback(CountedBug, Resolver):
     name = "early-rollback"
     anomalies = PARTIAL_COMMIT
     finding = Finding(
-        workload="bank",
-        options={"commit-path": "2pc"},
-        spec={"time_limit_s": 5.0},
-        share=20,
+        workload="bank", options={"commit-path": "2pc"}, spec={"time_limit_s": 5.0}, share=20
     )
 
     async def _check_txn_status(

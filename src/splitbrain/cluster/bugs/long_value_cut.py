@@ -25,11 +25,7 @@ class LongValueCut(MvccBug):
     id = "P35"
     name = "long-value-cut"
     anomalies = ("garbage-read",)
-    finding = Finding(
-        workload="append",
-        spec={"time_limit_s": 5.0},
-        share=20,
-    )
+    finding = Finding(workload="append", spec={"time_limit_s": 5.0}, share=20)
 
     def _add_lock(
         self,

@@ -19,11 +19,7 @@ class NoConflictCheck(MvccBug):
     id = "P01"
     name = "no-conflict-check"
     anomalies = ("lost-update", "write-overlap", "wrong-total")
-    finding = Finding(
-        workload="bank",
-        spec={"time_limit_s": 5.0},
-        share=20,
-    )
+    finding = Finding(workload="bank", spec={"time_limit_s": 5.0}, share=20)
 
     def _conflicts(
         self, draft: Draft, key: bytes, newest_version: Version, start_ts: int

@@ -19,11 +19,7 @@ class QuorumOffByOne(RaftBug):
     id = "R16"
     name = "quorum-off-by-one"
     anomalies = ("lost-write", "stale-read", "not-linearizable", "node-crash")
-    finding = Finding(
-        nemesis=("partition", "kill"),
-        harmless=("clock",),
-        share=20,
-    )
+    finding = Finding(nemesis=("partition", "kill"), harmless=("clock",), share=20)
 
     purposes: ClassVar[frozenset[str]] = frozenset({"commit", "contact"})
 

@@ -21,10 +21,7 @@ class ReadIgnoresLock(MvccBug):
     name = "read-ignores-lock"
     anomalies = UNSTABLE_SNAPSHOT
     finding = Finding(
-        workload="bank",
-        options={"commit-path": "2pc"},
-        spec={"time_limit_s": 10.0},
-        share=20,
+        workload="bank", options={"commit-path": "2pc"}, spec={"time_limit_s": 10.0}, share=20
     )
 
     def _blocks(self, lock: Lock, key: bytes, version: int, context: Context) -> bool:

@@ -20,10 +20,7 @@ class ScanFreshTs(SeededBug, Snapshot):
     name = "scan-fresh-ts"
     anomalies = UNSTABLE_SNAPSHOT
     finding = Finding(
-        workload="bank",
-        options={"split-keys": 4},
-        spec={"time_limit_s": 10.0},
-        share=20,
+        workload="bank", options={"split-keys": 4}, spec={"time_limit_s": 10.0}, share=20
     )
 
     _regions_read = 0

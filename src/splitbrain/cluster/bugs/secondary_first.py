@@ -23,11 +23,7 @@ class SecondaryFirst(CountedBug, Committer):
     id = "P11"
     name = "secondary-first"
     anomalies = (*PARTIAL_COMMIT, "torn-commit")
-    finding = Finding(
-        workload="bank",
-        spec={"time_limit_s": 5.0},
-        share=20,
-    )
+    finding = Finding(workload="bank", spec={"time_limit_s": 5.0}, share=20)
 
     async def _second_phase(self, budget: RetryBudget) -> None:
         self._count()

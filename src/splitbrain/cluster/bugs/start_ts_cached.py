@@ -20,11 +20,7 @@ class CachedStart(CountedBug, TxnClient):
     id = "C06"
     name = "start-ts-cached"
     anomalies = ("stale-snapshot", "stale-read")
-    finding = Finding(
-        workload="bank",
-        spec={"time_limit_s": 5.0},
-        share=20,
-    )
+    finding = Finding(workload="bank", spec={"time_limit_s": 5.0}, share=20)
 
     _last_ts = 0
 

@@ -21,10 +21,7 @@ class TellsLaterTs(CountedBug, Committer):
     name = "tells-later-ts"
     anomalies = ("commit-ts-mistold",)
     finding = Finding(
-        workload="append",
-        options={"commit-path": "2pc"},
-        spec={"time_limit_s": 5.0},
-        share=20,
+        workload="append", options={"commit-path": "2pc"}, spec={"time_limit_s": 5.0}, share=20
     )
 
     async def commit(self, budget: RetryBudget) -> None:

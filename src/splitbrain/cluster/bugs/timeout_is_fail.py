@@ -25,10 +25,7 @@ class TimeoutIsFail(CountedBug, RawClient):
     name = "timeout-is-fail"
     anomalies = ("failed-write-visible", "not-linearizable")
     finding = Finding(
-        nemesis=("partition", "pause"),
-        harmless=("clock",),
-        needs_fault=True,
-        share=19,
+        nemesis=("partition", "pause"), harmless=("clock",), needs_fault=True, share=19
     )
 
     def _raise_undetermined(self, outcome: Outcome) -> NoReturn:

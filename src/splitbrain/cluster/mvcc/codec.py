@@ -157,7 +157,6 @@ class WriteRecord(msgspec.Struct, frozen=True, array_like=True, gc=False):
     it.
 
     Attributes:
-        kind: what it did.
         start_ts: identifies the transaction; a long value is stored under it.
         short_value: the value of a PUT, unless it is long.
         protected: a later rollback must not remove this ROLLBACK record.

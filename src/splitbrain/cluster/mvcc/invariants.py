@@ -93,8 +93,7 @@ CHANGED_COMMIT_TIMESTAMP = Condition(
     "transaction {} may commit at another timestamp than its client was told",
 )
 UNDECIDED_RESOLUTION = Condition(
-    "undecided-resolution",
-    "a lock of transaction {} is resolved before the outcome is decided",
+    "undecided-resolution", "a lock of transaction {} is resolved before the outcome is decided"
 )
 EARLY_COLLECTION = Condition(
     "early-collection",
@@ -331,9 +330,8 @@ class Database:
         if start_ts in self.read_only_versions:
             return
         for key in keys:
-            unchanged = self._visible_commit_ts(key, start_ts) == self._visible_commit_ts(
-                key, commit_ts - 1
-            )
+            read_version = self._visible_commit_ts(key, start_ts)
+            unchanged = read_version == self._visible_commit_ts(key, commit_ts - 1)
             OUTDATED_READ.unless(unchanged, (start_ts,))
 
     def _visible_commit_ts(self, key: bytes, read_ts: int) -> int:

@@ -70,8 +70,7 @@ COMMIT_PATHS_MIXED = Place(
     "an async or one-phase prewrite meets its own lock of another commit path",
 )
 COMMIT_TS_PUSHED_BY_READ = Place(
-    "txn-commit-ts-above-read",
-    "a read raises the commit timestamp that a store chooses",
+    "txn-commit-ts-above-read", "a read raises the commit timestamp that a store chooses"
 )
 
 # Commits.

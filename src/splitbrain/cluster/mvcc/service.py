@@ -454,7 +454,7 @@ class Mvcc:
 
         Raises:
             AlreadyCommitted: it is.
-            Refused: any error, except another transaction's lock, which is added to ``job.blocked``.
+            Refused: any error, except another transaction's lock, which is added to ``state.blocked``.
         """
         key = encode_key(mutation.key)
         try:
@@ -605,12 +605,7 @@ class Mvcc:
         return newest_version.commit_ts > start_ts
 
     def _check_assertion(
-        self,
-        request: Prewrite,
-        draft: Draft,
-        key: bytes,
-        mutation: Mutation,
-        was_read: bool,
+        self, request: Prewrite, draft: Draft, key: bytes, mutation: Mutation, was_read: bool
     ) -> None:
         """Check the assertion; ``was_read``: the newest record was already read."""
         level = request.assertion_level
@@ -1223,10 +1218,8 @@ class Mvcc:
         A fenced PUT is not: it was collected before, together with a newer DELETE, and then
         rewritten to mark an overlapping rollback.
         """
-        return (
-            newest_version.record.kind is WriteKind.PUT
-            and not newest_version.record.is_fenced(safe_point)
-        )
+        record = newest_version.record
+        return record.kind is WriteKind.PUT and not record.is_fenced(safe_point)
 
 
 def error_reply(request: WriteRequest, error: TxnError) -> TxnAnswer:

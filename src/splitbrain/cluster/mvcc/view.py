@@ -163,7 +163,7 @@ class View:
             yield key, decode_lock(data)
 
     def versions(self, key: bytes, max_commit_ts: int = TS_MAX) -> Iterator[Version]:
-        """Records of ``key`` with commit_ts <= ``newest_version``, the newest first."""
+        """Records of ``key`` with commit_ts <= ``max_commit_ts``, the newest first."""
         records = self._reader.scan(
             Column.WRITE, versioned(key, max_commit_ts), versions_end(key)
         )

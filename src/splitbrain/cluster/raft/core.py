@@ -103,26 +103,12 @@ class Raft:
         *("role", "snapshot", "snapshot_wanted", "stream", "term", "timeout_ticks"),
         *("transferee", "vote", "voters", "votes", "_after_persist", "_broadcast_commit"),
         *("_broadcast_entries", "_commit_to_store", "_commit_write"),
-        *("_unapplied_conf", "_confirmed_round", "_dropped_reads"),
-        *(
-            "_durable_term",
-            "_durable_vote",
-            "_elections_lost",
-            "_previous_hard_state",
-            "_vote_writes",
-            "_lease_until_ns",
-        ),
+        *("_unapplied_conf", "_confirmed_round", "_dropped_reads", "_lease_until_ns"),
+        *("_durable_term", "_durable_vote", "_elections_lost", "_previous_hard_state"),
         *("_majorities", "_messages", "_noop_index", "_now", "_ready_number", "_pending_reads"),
         *("_promise_ns", "_promised_until_ns", "_read_states", "_round", "_round_elapsed"),
-        *("_sent_rounds", "_urgent_index"),
-        *(
-            "_round_requested",
-            "_snapshot_to_install",
-            "_previous_soft_state",
-            "_lease_over",
-            "_restored_term",
-            "_transfer_sent",
-        ),
+        *("_sent_rounds", "_urgent_index", "_vote_writes", "_lease_over", "_restored_term"),
+        *("_round_requested", "_snapshot_to_install", "_previous_soft_state", "_transfer_sent"),
     )
 
     def __init__(self, config: RaftConfig, restored: RestoredState, stream: Stream) -> None:
@@ -1050,10 +1036,7 @@ class Raft:
     # do the same: a peer never disappears while both halves count.)
 
     def _set_membership(
-        self,
-        voters: tuple[str, ...],
-        learners: tuple[str, ...],
-        outgoing: tuple[str, ...] = (),
+        self, voters: tuple[str, ...], learners: tuple[str, ...], outgoing: tuple[str, ...] = ()
     ) -> None:
         """Set the members; with ``outgoing`` the configuration is joint.
 

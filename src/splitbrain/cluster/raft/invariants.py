@@ -199,11 +199,8 @@ class Member:
         member: Hashable,
         after_power_loss: Callable[[], RestoredState | None],
     ) -> None:
-        self._invariants, self._group_key, self._member_key = (
-            invariants,
-            group,
-            (*group, member),
-        )
+        self._invariants = invariants
+        self._group_key, self._member_key = group, (*group, member)
         self._after_power_loss = after_power_loss
         self._promises_until_check = _PROMISES_PER_CHECK
         self._roster: _Roster | None = None
@@ -235,11 +232,8 @@ class Member:
         visits = watched()
         if visits is None or visits.node in visits.damaged:
             return
-        hard_state, invariants, member_key = (
-            restored.hard_state,
-            self._invariants,
-            self._member_key,
-        )
+        hard_state = restored.hard_state
+        invariants, member_key = self._invariants, self._member_key
         last_index = restored.snapshot.meta.index + len(restored.entries)
         invariants.promise.rely(member_key, (hard_state.term, last_index))
         invariants.applied.rely(member_key, last_index)
@@ -251,7 +245,6 @@ class Member:
         """It takes part in the group with this core.
 
         Args:
-            core: its Raft core.
             member_on: which member it believes to be on a node.
             now_ns: the node's monotonic clock.
         """

@@ -8,8 +8,7 @@ Indexes run from 1.  ``offset`` is the last index that was compacted away (0: no
      [4] 5  6  7    8    9   10   11  12  13   14   15   16  17    18
 
 ``applied``: reported by the shell.  ``applying``: handed out to be applied.  ``commit``: known to be on
-    a
-majority.  ``stable``: the prefix of *this* log that is durable here.  ``writing`` (not drawn): handed
+a majority.  ``stable``: the prefix of *this* log that is durable here.  ``writing`` (not drawn): handed
 out to be written.
 
 A write may become durable after a part of it was truncated.  So each write in flight is recorded as

@@ -118,9 +118,6 @@ class Message(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """One message between cores; which fields are used depends on the kind.
 
     Attributes:
-        kind: what it requests or replies to.
-        sender: the node that sends it.
-        to: the node that receives it.
         term: the sender's term; for PRE_VOTE and its grant the term of the election that would follow.
         log_index: VOTE, PRE_VOTE: the candidate's last index.  APPEND: the index before the entries.
             APPEND_REPLY: the acknowledged index, or the refused one.  HEARTBEAT and its reply: the
@@ -225,7 +222,6 @@ class ConfEntry(msgspec.Struct, frozen=True, array_like=True):
 
     Attributes:
         changes: one; or several in a joint entry, or none to leave the joint configuration.
-        joint: see above.
         context: for the shell; the core neither sets nor reads it.
     """
 
@@ -238,7 +234,6 @@ class RaftConfig(msgspec.Struct, frozen=True, kw_only=True):
     """The configuration of one node.
 
     Attributes:
-        node: the node's name.
         voters: initial voters; a snapshot's membership replaces them.
         learners: initial learners, which receive the log but do not vote.
         election_ticks: E.  A follower campaigns after a random timeout from [E, 2E) ticks.

@@ -82,8 +82,6 @@ class Split(msgspec.Struct, frozen=True, tag=6, array_like=True):
     Attributes:
         keys: the end of each new region, ascending.
         ids: the ids of each new region and of its peers.
-        version: the region's version.
-        conf_version: the region's conf_version.
     """
 
     keys: tuple[bytes, ...]
@@ -108,8 +106,6 @@ class PrepareMerge(msgspec.Struct, frozen=True, tag=8, array_like=True):
         target: the neighbour, which must not change before the merge.
         before: index and term up to which every peer had the log when this was proposed.
         entries: the entries after ``before``, without this one, for peers that lack them.
-        version: the region's version.
-        conf_version: the region's conf_version.
     """
 
     target: Region

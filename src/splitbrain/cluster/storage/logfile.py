@@ -130,12 +130,7 @@ class GroupLog:
         )
 
     def append(
-        self,
-        hard_state: HardState | None,
-        entries: Sequence[Entry],
-        *,
-        sync: bool,
-        done: Done,
+        self, hard_state: HardState | None, entries: Sequence[Entry], *, sync: bool, done: Done
     ) -> None:
         """Write; ``done`` is called when this call and all earlier ones, of any group, are durable.
 
@@ -409,9 +404,8 @@ class LogFile:
                 self._disk.append(self._name, bytes(self._delayed_records))
             self._delayed_records.clear()
         elif not self.rewrite_pending:
-            self.write(
-                (SYNCED, synced_payload(self._sync_size))
-            )  # itself durable with the next sync
+            # This record becomes durable with the next sync.
+            self.write((SYNCED, synced_payload(self._sync_size)))
         callbacks = []
         while self._callbacks and self._callbacks[0][0] <= last_write:
             callbacks.append(self._callbacks.popleft()[1])

@@ -141,27 +141,18 @@ class Changes:
         if error is not None or region is None:
             return error
         are_inside = all(region.covers(key) and key != region.start for key in keys)
-        if (
-            not keys
-            or not are_inside
-            or list(keys) != sorted(set(keys))
-            or len(keys) != len(ids)
-        ):
+        are_ascending = list(keys) == sorted(set(keys))
+        if not keys or not are_inside or not are_ascending or len(keys) != len(ids):
             return m.OtherError(f"cannot split region {region.id} at {list(keys)}")
         if any(len(split_ids.peer_ids) != len(region.peers) for split_ids in ids):
             return m.OtherError(f"region {region.id} has {len(region.peers)} peers")
-        current_epoch = region.epoch
         command = Split(
-            tuple(keys), tuple(ids), current_epoch.version, current_epoch.conf_version
+            tuple(keys), tuple(ids), region.epoch.version, region.epoch.conf_version
         )
         return self._propose(command, callback)
 
     def change_peers(
-        self,
-        changes: Sequence[PeerChange],
-        *,
-        joint: bool = False,
-        epoch: Epoch | None = None,
+        self, changes: Sequence[PeerChange], *, joint: bool = False, epoch: Epoch | None = None
     ) -> m.RegionError | None:
         """Propose one change of peers; or ``joint`` with several, or with none to leave."""
         nodes = self._store.config.nodes
@@ -169,9 +160,7 @@ class Changes:
         if error is not None or region is None:
             return error
         problem = change_problem(region, changes)
-        if not problem and any(
-            not 0 < change.peer.store_id <= len(nodes) for change in changes
-        ):
+        if not problem and any(not 0 < each.peer.store_id <= len(nodes) for each in changes):
             problem = "no such store"
         if problem:
             return m.OtherError(f"region {region.id}: {problem}")
@@ -248,7 +237,8 @@ class Changes:
         if view.region is None or self._is_stale(command):
             places.SPLIT_STALE.reached()
             return False
-        (places.SPLIT if index > self.replay_end else places.SPLIT_REPLAYED).reached()
+        is_new_split = index > self.replay_end
+        (places.SPLIT if is_new_split else places.SPLIT_REPLAYED).reached()
         self._store.failpoints.reach("before-split-apply")
         *new_regions, remaining_region = split_region(view.region, command.keys, command.ids)
         invariants.note_parts((view.region,), (*new_regions, remaining_region))
@@ -259,20 +249,11 @@ class Changes:
             snapshot = RegionSnapshot(
                 new_region, state, view.safe_point, absorbed_regions=view.absorbed_regions
             )
-            emit(
-                effects.SplitOff(
-                    snapshot, is_new_group=index > self.replay_end, campaign=is_leader
-                )
-            )
+            emit(effects.SplitOff(snapshot, is_new_group=is_new_split, campaign=is_leader))
         self._transactions.drop_waits_outside(remaining_region)
         self._store.failpoints.reach("after-split-apply")
-        emit(
-            effects.event(
-                "split",
-                index=index,
-                into=[new_region.id for new_region in (*new_regions, remaining_region)],
-            )
-        )
+        ids = [region.id for region in (*new_regions, remaining_region)]
+        emit(effects.event("split", index=index, into=ids))
         return True
 
     def apply_peers(self, entry: Entry) -> bool:
@@ -331,15 +312,11 @@ class Changes:
         if missing_entries is None:
             places.MERGE_LAGS.reached()
             return m.ServerIsBusy("a peer lags, or the region has just changed")
-        current_epoch = region.epoch
-        return self._propose(
-            PrepareMerge(
-                target.region,
-                *missing_entries,
-                current_epoch.version,
-                current_epoch.conf_version,
-            )
+        epoch = region.epoch
+        command = PrepareMerge(
+            target.region, *missing_entries, epoch.version, epoch.conf_version
         )
+        return self._propose(command)
 
     def _missing_entries(self) -> tuple[tuple[int, int], tuple[Entry, ...]] | None:
         """The (index, term) up to which all peers have the log, and the entries after it.
@@ -352,10 +329,8 @@ class Changes:
         if min_match < log.offset or log.last - min_match > GAP_ENTRIES:
             return None
         entries = log.slice(min_match + 1, GAP_ENTRIES, 2 * GAP_BYTES)
-        if (
-            len(entries) < log.last - min_match
-            or sum(len(entry.data) for entry in entries) > GAP_BYTES
-        ):
+        size = sum(len(entry.data) for entry in entries)
+        if len(entries) < log.last - min_match or size > GAP_BYTES:
             return None
         if not min_match or not all(_keeps_region(entry) for entry in entries):
             return None
@@ -410,12 +385,11 @@ class Changes:
 
     def propose_commit_merge(self, source_id: int, merging: Merging) -> None:
         """Propose CommitMerge, if this peer leads the target at the epoch in PrepareMerge."""
-        target_epoch = merging.target.epoch
-        if self._refusal(target_epoch) is None:
-            command = CommitMerge(
-                source_id, merging.prepare, target_epoch.version, target_epoch.conf_version
+        epoch = merging.target.epoch
+        if self._refusal(epoch) is None:
+            self._propose(
+                CommitMerge(source_id, merging.prepare, epoch.version, epoch.conf_version)
             )
-            self._propose(command)
 
     def must_wait_for_source(self, entry: Entry) -> bool:
         """Is this a CommitMerge whose source has not applied PrepareMerge on this store?"""

@@ -267,10 +267,8 @@ class PdLink:
                 down_peers.append(pd_types.DownPeer(meta, (now_ns - since_ns) / 1e9))
             if progress.flow is Flow.SNAPSHOT or progress.match + 1 < raft.first_index:
                 pending_peers.append(meta)
-        lagging, sizes = (
-            (tuple(down_peers), tuple(pending_peers)),
-            (peer.state.size_bytes, len(peer.state)),
-        )
+        lagging = tuple(down_peers), tuple(pending_peers)
+        sizes = peer.state.size_bytes, len(peer.state)
         self._send_to_pd(pd.RegionHeartbeat(region, leader, raft.term, *lagging, *sizes))
 
     # -- splits and merges -------------------------------------------------------------------------

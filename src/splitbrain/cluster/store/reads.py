@@ -192,10 +192,8 @@ class Reads:
         view = self._view
         self._last_round += 1
         context = self._last_round.to_bytes(8, "big")
-        self._open_rounds[context], self._queued_reads = (
-            (self._newest_ts, self._queued_reads),
-            [],
-        )
+        self._open_rounds[context] = self._newest_ts, self._queued_reads
+        self._queued_reads = []
         if not view.raft.read_index(context, now_ns):
             self.drop_rounds((context,), view.proposal_error())
 
@@ -210,12 +208,8 @@ class Reads:
                     (self._required_index(round_.index), term, waiters)
                 )
                 if region is not None:
-                    self._confirmed_leadership = (
-                        term,
-                        region.epoch.version,
-                        newest_ts,
-                        round_.index,
-                    )
+                    version = region.epoch.version
+                    self._confirmed_leadership = term, version, newest_ts, round_.index
         self.serve()
 
     def _required_index(self, index: int) -> int:
@@ -256,12 +250,9 @@ class Reads:
 
     def drop_all(self) -> list[Waiter]:
         """Remove and return all reads except the forwarded ones."""
-        in_flight = (reads for _, reads in self._open_rounds.values())
-        groups = [
-            self._queued_reads,
-            *in_flight,
-            *(reads for _, _, reads in self._confirmed_reads),
-        ]
+        in_flight = [reads for _, reads in self._open_rounds.values()]
+        confirmed = [reads for _, _, reads in self._confirmed_reads]
+        groups = [self._queued_reads, *in_flight, *confirmed]
         self._queued_reads, self._waiting_count = [], 0
         self._open_rounds.clear()
         self._confirmed_reads.clear()
@@ -455,12 +446,8 @@ class SafeTimestamps:
         pending = self._pending
         insort(pending, update, key=lambda update: (update.version, update.index))
         if len(pending) > self._pending_max:
-            second_last, last = pending[-2:]
-            is_older = (second_last.version, second_last.safe_ts) <= (
-                last.version,
-                last.safe_ts,
-            )
-            del pending[-2 if is_older else -1]
+            second_last, last = ((each.version, each.safe_ts) for each in pending[-2:])
+            del pending[-2 if second_last <= last else -1]
 
     def safe_ts(self, applied: int, version: int) -> int:
         """The largest safe timestamp for this applied index and this version of the region; 0: none.

@@ -305,11 +305,8 @@ def middle_by_bytes(state: Columns) -> bytes:
     for key, size in merge(*(_sizes(state, column) for column in Column), key=itemgetter(0)):
         if key != previous_key:
             if lower_bytes >= half_bytes:
-                return (
-                    key
-                    if not split_key or lower_bytes - half_bytes < half_bytes - split_key_bytes
-                    else split_key
-                )
+                is_closer = lower_bytes - half_bytes < half_bytes - split_key_bytes
+                return key if is_closer or not split_key else split_key
             if previous_key is not None:
                 split_key, split_key_bytes = key, lower_bytes
             previous_key = key

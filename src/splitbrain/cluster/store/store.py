@@ -604,10 +604,8 @@ class Store:
         self, region_id: int, start: bytes, end: bytes, ended_ids: Collection[int]
     ) -> bool:
         """Does a peer of another region here, except those in ``ended_ids``, overlap [start, end)?"""
-        other_ids = {region.id for region in self.view.overlapping_regions(start, end)} - {
-            region_id
-        }
-        return not other_ids <= set(ended_ids)
+        regions = self.view.overlapping_regions(start, end)
+        return any(region.id != region_id and region.id not in ended_ids for region in regions)
 
     def _accepts(self, peer: Peer, message: m.RaftMessage) -> bool:
         """A snapshot must be for this peer, and for a range that no other peer here occupies.
@@ -648,21 +646,16 @@ class Store:
             places.SPLIT_PEER_EXISTS.reached()
             if existing_peer.region is not None or existing_peer.peer_id > own_peer.id:
                 return
-            stored_hard_state = self.file.group(region.id).stored().hard_state
-            if stored_hard_state.term >= SPLIT_START:
-                hard_state = HardState(
-                    stored_hard_state.term, stored_hard_state.vote, SPLIT_START
-                )
+            stored = self.file.group(region.id).stored().hard_state
+            if stored.term >= SPLIT_START:
+                hard_state = HardState(stored.term, stored.vote, SPLIT_START)
             is_new_group = False
             existing_peer.view.has_ended = True
         voters, learners, outgoing = members(region, self.config.nodes)
         meta = SnapshotMeta(SPLIT_START, SPLIT_START, voters, learners, outgoing)
         log = self.file.group(region.id)
-        log.begin(
-            pack_metadata(own_peer.id),
-            Snapshot(meta, pack_snapshot(effect.snapshot)),
-            hard_state,
-        )
+        snapshot = Snapshot(meta, pack_snapshot(effect.snapshot))
+        log.begin(pack_metadata(own_peer.id), snapshot, hard_state)
         child = self._create_peer(
             region.id, own_peer.id, log.stored(), is_new_group=is_new_group
         )

@@ -26,12 +26,7 @@ from typing import cast
 from splitbrain.cluster.messages import MaxTimestampNotSynced, RegionError
 from splitbrain.cluster.messages.key_errors import Deadlock, WaitForEntry
 from splitbrain.cluster.messages.region import Region
-from splitbrain.cluster.messages.txn import (
-    Commit,
-    PessimisticLockReply,
-    Prewrite,
-    TxnAnswer,
-)
+from splitbrain.cluster.messages.txn import Commit, PessimisticLockReply, Prewrite, TxnAnswer
 from splitbrain.cluster.mvcc.codec import encode_key
 from splitbrain.cluster.mvcc.concurrency_manager import Latches
 from splitbrain.cluster.mvcc.invariants import (

@@ -178,9 +178,8 @@ def _hash_node(peer: Peer, arguments: Mapping[str, Any]) -> Reply:
 
 def _written_keys(peer: Peer, arguments: Mapping[str, Any]) -> Reply:
     """The most recently written keys: a region is best split where it is busy."""
-    return {
-        "keys": [key.hex() for key in written_keys(peer.raft.log.entries[-_RECENT_ENTRIES:])]
-    }
+    keys = written_keys(peer.raft.log.entries[-_RECENT_ENTRIES:])
+    return {"keys": [key.hex() for key in keys]}
 
 
 _VERBS: dict[str, Verb] = {

@@ -30,7 +30,6 @@ class StoreView:
     """What the replicas on one store share.
 
     Attributes:
-        mvcc: the rules of transactions.
         memory: ``max_ts`` and the locks that are not in the log yet.
         failpoints: where a fault may stop the node.
         probes: how often the changed code of each seeded bug ran.
