@@ -232,15 +232,13 @@ class StoreConfig(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
 
     def raft(self) -> RaftConfig:
         ticks = self.ticks_per_election
-        fixed_timeout = self.election_timeouts.get(self.node, self.election_timeouts.get("*"))
+        factor = self.election_timeouts.get(self.node, self.election_timeouts.get("*"))
         return RaftConfig(
             node=self.node,
             voters=self.nodes,
             election_ticks=ticks,
             heartbeat_ticks=max(1, round(ticks * self.heartbeat_s / self.election_s)),
-            election_timeout_ticks=None
-            if fixed_timeout is None
-            else round(fixed_timeout * ticks),
+            election_timeout_ticks=None if factor is None else round(factor * ticks),
             max_entries_per_append=self.entries_per_append,
             max_inflight=self.inflight,
             max_uncommitted=self.max_uncommitted,
@@ -304,8 +302,6 @@ def _parse_option(name: str, value: str | int | float | bool, default: Any) -> A
             return tuple(part for part in str(value).split(",") if part)
         if isinstance(default, Mapping):
             return numbers_by_node(name, value)
-        if isinstance(default, bool):
-            return msgspec.convert(value, bool, strict=False)
         return msgspec.convert(value, type(default), strict=False)
     except (ValueError, msgspec.ValidationError) as error:
         raise RequestError(

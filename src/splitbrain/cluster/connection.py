@@ -221,20 +221,16 @@ async def kind_of_keys(
     """
     regions = RegionClient(caller, pacer, members, stream, options, encoded=False)
     try:
-        return await _key_kind(regions)
+        reply = await regions.pd.ask(ScanRegions(limit=_REGIONS_MAX), regions.new_budget())
+        bounds = {pd_region.region.start for pd_region in reply.regions} - {b""}
+        if bounds:
+            return "txn" if all(map(_is_encoded, bounds)) else "raw"
+        gc_reply = await regions.pd.ask(GetGcSafePoint(), regions.new_budget())
+        if gc_reply.safe_point or await _has_versions(regions):
+            return "txn"
+        return "raw" if await _has_raw_keys(regions) else None
     finally:
         await regions.close()
-
-
-async def _key_kind(regions: RegionClient) -> KeyKind | None:
-    reply = await regions.pd.ask(ScanRegions(limit=_REGIONS_MAX), regions.new_budget())
-    bounds = {pd_region.region.start for pd_region in reply.regions} - {b""}
-    if bounds:
-        return "txn" if all(map(_is_encoded, bounds)) else "raw"
-    gc_reply = await regions.pd.ask(GetGcSafePoint(), regions.new_budget())
-    if gc_reply.safe_point or await _has_versions(regions):
-        return "txn"
-    return "raw" if await _has_raw_keys(regions) else None
 
 
 async def _has_versions(regions: RegionClient) -> bool:
@@ -328,7 +324,6 @@ class Client:
         The block may end it earlier by ``commit`` or ``rollback``.
 
         Args:
-            options: see :class:`TxnOptions`.
             pessimistic: replaces the value in ``options``.
             version: makes the transaction read-only, at this timestamp.
 
@@ -417,7 +412,6 @@ async def delete_versions(members: Sequence[str], life_s: float) -> int:
 
     Args:
         members: addresses of the placement driver.
-        life_s: how long versions are kept.
 
     Returns:
         The safe point: all versions since this timestamp are kept.

@@ -72,7 +72,6 @@ class Shells:
     """The store and the member of the placement driver of a node; one of them may be missing.
 
     Args:
-        env: the node's Env.
         make_store: makes the store; None: the node has none.
         make_pd: makes the member of the placement driver; None: the node has none.
     """

@@ -38,7 +38,6 @@ import signal
 import sys
 from collections.abc import Mapping
 from pathlib import Path
-from typing import Any
 
 import msgspec
 
@@ -193,9 +192,8 @@ def _lock_directory(directory: str) -> None:
         OSError: the directory cannot be created.
     """
     Path(directory).mkdir(parents=True, exist_ok=True)
-    directory_fd = os.open(
-        directory, os.O_RDONLY | os.O_DIRECTORY
-    )  # left open: it holds the lock
+    # It is left open, because it holds the lock.
+    directory_fd = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
     try:
         fcntl.flock(directory_fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError as error:
@@ -229,9 +227,8 @@ def main(arguments: list[str]) -> int:
     except SplitbrainError as error:
         return _fail(EXIT_MALFORMED, f"{config_path}: {error}")
     except OSError as error:
-        return _fail(
-            _exit_code(error), f"{config_path}: {error.strerror or error}{_where(error)}"
-        )
+        where = f": {error.filename}" if error.filename else ""
+        return _fail(_exit_code(error), f"{config_path}: {error.strerror or error}{where}")
     return 0
 
 
@@ -240,16 +237,9 @@ def _exit_code(error: OSError) -> int:
         return EXIT_PORT
     if isinstance(error, BlockingIOError):
         return EXIT_DIRECTORY
-    if error.errno in (errno.EACCES, errno.EPERM, errno.EROFS) or isinstance(
-        error, PermissionError
-    ):
+    if isinstance(error, PermissionError) or error.errno == errno.EROFS:
         return EXIT_PERMISSION
     return EXIT_MALFORMED if isinstance(error, FileNotFoundError) else EXIT_DISK
-
-
-def _where(error: OSError) -> str:
-    name: Any = error.filename
-    return f": {name}" if name else ""
 
 
 def _fail(code: int, line: str) -> int:

@@ -150,7 +150,6 @@ class Retry(NamedTuple):
     """An attempt has failed, and another may succeed.
 
     Attributes:
-        code: the error code.
         backoff: the kind of backoff before the next attempt; empty: none.
         redirected: the answer named another node.  It is asked at once, but after two redirects the
             client backs off: nodes may name each other.
@@ -254,11 +253,8 @@ class RetryBudget:
 
     def _main_cause(self, default: str) -> str:
         """The error code that cost most of the time, by failed attempts and backoff."""
-        return (
-            max(self._lost_s_by_code, key=lambda code: self._lost_s_by_code[code])
-            if self._lost_s_by_code
-            else default
-        )
+        lost_s = self._lost_s_by_code
+        return max(lost_s, key=lambda code: lost_s[code], default=default)
 
 
 async def retry(
@@ -268,7 +264,6 @@ async def retry(
 
     Args:
         attempt: sends one request; its argument is the time until the deadline.
-        budget: deadline and backoff.
         code: the error code if there is no time for the first attempt.
 
     Raises:

@@ -54,7 +54,6 @@ class Balancer:
     """The balancer of one client; stores are identified by the names of their nodes.
 
     Args:
-        stream: random numbers for ``random``.
         weights: for ``weighted``; a store without one has 1.
     """
 
@@ -74,7 +73,6 @@ class Balancer:
         Args:
             nodes: the candidates in round-robin order, which decides between equal ones.
             shared_labels: how many location labels each node shares with the client.
-            now_ns: the time.
         """
         if self._strategy == "turns":
             return list(nodes)
@@ -82,10 +80,9 @@ class Balancer:
             return self._weighted(nodes)
         sort_keys: Mapping[str, Callable[[str], float]] = {
             "random": lambda _: self._stream.random(),
-            "latency": lambda node: self._cost_s(self._store(node), now_ns),
+            "latency": lambda node: self._cost_s(node, now_ns),
             "topology": lambda node: (
-                self._cost_s(self._store(node), now_ns)
-                / _SAME_SITE_ADVANTAGE ** shared_labels.get(node, 0)
+                self._cost_s(node, now_ns) / _SAME_SITE_ADVANTAGE ** shared_labels.get(node, 0)
             ),
             "outstanding": lambda node: self._store(node).outstanding,
         }
@@ -116,13 +113,10 @@ class Balancer:
             self._store(ordered[0]).current_weight -= sum(weights.values())
         return ordered
 
-    def _cost_s(self, store: _Store, now_ns: int) -> float:
-        idle_s = (now_ns - store.answered_ns) / 1e9
-        return (
-            store.latency_s
-            * math.exp2(-idle_s / _LATENCY_HALF_LIFE_S)
-            * (store.outstanding + 1)
-        )
+    def _cost_s(self, node: str, now_ns: int) -> float:
+        store = self._store(node)
+        decay = math.exp2(-(now_ns - store.answered_ns) / 1e9 / _LATENCY_HALF_LIFE_S)
+        return store.latency_s * decay * (store.outstanding + 1)
 
     def _store(self, node: str) -> _Store:
         if node not in self._stores:
@@ -203,7 +197,7 @@ class Breaker:
     def record_success(self, *, probe: int) -> None:
         """The store has answered."""
         if self._end_probe(probe):
-            self._close()
+            self.reset()
         self._consecutive_failures = 0
         self._recent_failures.append(False)
 
@@ -233,9 +227,6 @@ class Breaker:
         return window_full and 0 < trip.share * trip.window <= sum(self._recent_failures)
 
     def reset(self) -> None:
-        """A health check has succeeded."""
-        self._close()
-
-    def _close(self) -> None:
+        """Close the breaker: a probe or a health check has succeeded."""
         self._open_until_ns, self._current_probe, self._consecutive_failures = None, 0, 0
         self._recent_failures.clear()

@@ -139,15 +139,10 @@ class Committer:
         """Roll back before the commit was sent, unless the transaction may already be committed."""
         if self._may_be_committed():
             places.ROLLBACK_UNSAFE.reached()
-            self._raise_undetermined(
-                next(
-                    (d.undetermined_code for d in self._deliveries if d.undetermined_code),
-                    code,
-                )
-            )
-        if not (
-            self._decided_by_prewrite and any(d.ever_undetermined for d in self._deliveries)
-        ):
+            codes = (d.undetermined_code for d in self._deliveries if d.undetermined_code)
+            self._raise_undetermined(next(codes, code))
+        any_undetermined = any(d.ever_undetermined for d in self._deliveries)
+        if not (self._decided_by_prewrite and any_undetermined):
             self.rollback_task = self.regions.background.start(self.roll_back())
 
     def _may_be_committed(self) -> bool:

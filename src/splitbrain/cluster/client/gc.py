@@ -110,7 +110,11 @@ class GarbageDriver:
         """
         now_ts = await self._client.timestamp()
         target_ts = max(0, now_ts - (int(self._life_s * 1000) << LOGICAL_BITS))
-        safe_point, locks = await self._resolve_all(target_ts)
+        # Resolve the locks of all regions.  Live transactions hold the safe point back.
+        start, safe_point, locks = await self._resolve_region(b"", target_ts)
+        while start:
+            start, safe_point, resolved = await self._resolve_region(start, safe_point)
+            locks += resolved
         if self._before is not None:
             await self._before(safe_point)
         budget = self._regions.new_budget()
@@ -139,19 +143,6 @@ class GarbageDriver:
 
     # -- locks -----------------------------------------------------------------------------------
 
-    async def _resolve_all(self, safe_point: int) -> tuple[int, int]:
-        """Resolve all locks up to the safe point.
-
-        Returns:
-            The safe point that live transactions allow, and the number of locks found.
-        """
-        start, count = b"", 0
-        while True:
-            start, safe_point, resolved = await self._resolve_region(start, safe_point)
-            count += resolved
-            if not start:
-                return safe_point, count
-
     async def _resolve_region(self, start: bytes, safe_point: int) -> tuple[bytes, int, int]:
         """Resolve the locks of one region from ``start`` on.
 
@@ -159,14 +150,14 @@ class GarbageDriver:
             The start of the next region (empty: there is none), the safe point that live transactions
             allow, and the number of locks found.
         """
-        budget, count, found_locks = self._regions.new_budget(), 0, False
+        budget, count = self._regions.new_budget(), 0
         while True:
-            if found_locks:
+            if count:
                 await budget.pause("region-miss")
             end, locks = await self._scan_locks(start, safe_point, budget)
             if not locks:
                 return end, safe_point, count
-            count, found_locks = count + len(locks), True
+            count += len(locks)
             statuses = await self._resolver.resolve(locks, 0, budget)
             live_txns = [start_ts for start_ts, status in statuses.items() if status.alive]
             if live_txns:

@@ -129,9 +129,8 @@ class Coordinator:
     def _schedule_next(self) -> None:
         """Begin the next group when the first transaction has waited for ``group_wait_s``."""
         if self._timer is None or self._timer.done():
-            left_s = self._regions.options.group_wait_s - self._waited_s(
-                self._waiting_members[0]
-            )
+            first = self._waiting_members[0]
+            left_s = self._regions.options.group_wait_s - self._waited_s(first)
             self._timer = self._regions.background.start(self._begin_after(left_s))
 
     async def _begin_after(self, wait_s: float) -> None:
@@ -154,7 +153,7 @@ class Coordinator:
                 return
             chosen_members = set(members)
             self._waiting_members = [
-                member for member in self._waiting_members if member not in chosen_members
+                m for m in self._waiting_members if m not in chosen_members
             ]
             group = self._group(members)
             self._running_groups[group] = None
@@ -211,11 +210,7 @@ class Coordinator:
         return True
 
     def _on_group_done(
-        self,
-        group: Group,
-        members: list[Member],
-        keys: frozenset[bytes],
-        _: asyncio.Task[None],
+        self, group: Group, members: list[Member], keys: frozenset[bytes], _: asyncio.Task[None]
     ) -> None:
         """Clean up after a group.
 
@@ -410,11 +405,9 @@ class Group:
         await gather_all(self._clean_up(key, budget.fork()) for key in expelled_keys)
         await txn.reach_commit_step("after-expel")
         committer.keys = tuple(
-            key for key in committer.keys if self._owner[key] not in self._expelled
+            k for k in committer.keys if self._owner[k] not in self._expelled
         )
-        self._members = tuple(
-            member for member in self._members if member not in self._expelled
-        )
+        self._members = tuple(m for m in self._members if m not in self._expelled)
         for key in expelled_keys:
             del txn.mutations[key]
         self._settle_expelled()

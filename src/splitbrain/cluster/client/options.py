@@ -99,7 +99,6 @@ class TxnOptions(msgspec.Struct, frozen=True, kw_only=True):
             waits for the lock of another one, so after the TTL a reader may roll it back.
         limit_s: an older transaction is rolled back instead of committed.
         on_conflict: ``retry``: ``TxnClient.run`` retries after a write conflict; ``fail``: it does not.
-        retries_max: maximum number of retries.
         read_from: for snapshot reads, see :data:`ReadFrom`.
         wait_ms: how long a pessimistic lock request may wait on the store; < 0: not at all, 0: the
             store's default.

@@ -231,8 +231,6 @@ async def follow(
     Args:
         pd: used for nothing else.  Its timeout is longer than ``FOLLOW_WAIT_S``, as PD holds a request
             that long.
-        caches: the caches to update.
-        pacer: the clock.
         new_budget: makes the budget of each request, longer than ``FOLLOW_WAIT_S``.
     """
     term = revision = 0

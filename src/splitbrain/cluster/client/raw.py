@@ -87,7 +87,6 @@ class RawOptions(msgspec.Struct, frozen=True, kw_only=True):
         attempt_timeout_s: longest wait for one attempt of a READ, which may then go to another node;
             None: a quarter of op_timeout_s.  A write waits for its answer until the deadline, as it may
             not be sent again.
-        prefer: see above.
         forget_s: how long ``prefer="bound"`` remembers a leader; None: half of op_timeout_s, which
             is one election timeout if op_timeout_s is two.
         backoff_base_s: first step of the backoff; a redirect does not wait.
@@ -378,11 +377,8 @@ class RawClient:
     ) -> bool:
         """Update the cache if the answer says that the region is stale, and return whether it does."""
         cause = region_error(answer)
-        if (
-            location is None
-            or self._regions is None
-            or not isinstance(cause, STALE_REGION_ERRORS)
-        ):
+        is_stale = isinstance(cause, STALE_REGION_ERRORS)
+        if location is None or self._regions is None or not is_stale:
             return False
         cache = self._regions.cache
         store = cache.store_on(node)
@@ -405,10 +401,8 @@ class _Target(NamedTuple):
         region = self.location.region
         if isinstance(request, RawScan):
             region_scan, start = cut_scan(request, region.start, region.end)
-            remaining_scan = (
-                None if start is None else msgspec.structs.replace(request, start=start)
-            )
-            return region_scan, remaining_scan
+            rest = None if start is None else msgspec.structs.replace(request, start=start)
+            return region_scan, rest
         if isinstance(request, RawBatchPut):
             region_pairs = tuple(pair for pair in request.pairs if region.covers(pair[0]))
             other_pairs = request.pairs[len(region_pairs) :]

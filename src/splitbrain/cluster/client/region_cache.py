@@ -87,11 +87,9 @@ class RegionCache:
     def find(self, key: bytes, now_ns: int) -> RegionLocation | None:
         """The region that holds ``key``, if the cache has a fresh entry."""
         index = self._entries.bisect_right(key) - 1
-        return (
-            self._use_if_fresh(self._entries.peekitem(index)[1], key, now_ns)
-            if index >= 0
-            else None
-        )
+        if index < 0:
+            return None
+        return self._use_if_fresh(self._entries.peekitem(index)[1], key, now_ns)
 
     def find_before(self, bound: bytes, now_ns: int) -> RegionLocation | None:
         """The region of the keys just below ``bound`` (empty: the last region)."""
@@ -100,12 +98,9 @@ class RegionCache:
             return None
         entry = self._entries.peekitem(index)[1]
         end = entry.location.region.end
-        reaches_bound = not end or (bool(bound) and bound <= end)
-        return (
-            self._use_if_fresh(entry, entry.location.region.start, now_ns)
-            if reaches_bound
-            else None
-        )
+        if end and not (bound and bound <= end):
+            return None
+        return self._use_if_fresh(entry, entry.location.region.start, now_ns)
 
     def _use_if_fresh(self, entry: _Entry, key: bytes, now_ns: int) -> RegionLocation | None:
         if entry.stale or not entry.location.region.covers(key):
@@ -123,9 +118,7 @@ class RegionCache:
             for entry in self._entries.values()
             if entry.location.region.id == region.id and entry not in overlaps
         ]
-        newer_entries = [
-            entry for entry in conflicts if _is_newer(entry.location.region, region)
-        ]
+        newer_entries = [e for e in conflicts if _is_newer(e.location.region, region)]
         for entry in newer_entries:
             entry.stale = False  # PD knows nothing newer
         if newer_entries:
@@ -179,8 +172,7 @@ class RegionCache:
         self._stores.update((store.id, store) for store in stores)
 
     def knows_stores(self, region: Region) -> bool:
-        stores = self._stores
-        return all(peer.store_id in stores for peer in region.peers)
+        return all(peer.store_id in self._stores for peer in region.peers)
 
     def store(self, store_id: int) -> StoreMeta | None:
         return self._stores.get(store_id)

@@ -321,14 +321,11 @@ class RegionClient:
 
         groups = await self.keys_by_region(keys, budget)
         if not parallel or len(groups) == 1:
-            return [
-                r
-                for location, region_keys in groups
-                for r in await run_region(location, region_keys, budget)
-            ]
-        part_results = await gather_all(
-            run_region(location, region_keys, budget.fork()) for location, region_keys in groups
-        )
+            part_results = [await run_region(*group, budget) for group in groups]
+        else:
+            part_results = await gather_all(
+                run_region(*group, budget.fork()) for group in groups
+            )
         return [result for results in part_results for result in results]
 
     # -- one request to one region -----------------------------------------------------------
@@ -396,12 +393,8 @@ class RegionClient:
             return None, None
         if read_from != "leader" and self.options.balancer != "turns":
             rank = self._rank(location, read_from)
-            peer = self._choose_balanced(
-                [
-                    peer,
-                    *(candidate for candidate in candidates if rank(candidate) == rank(peer)),
-                ]
-            )
+            equals = [candidate for candidate in candidates if rank(candidate) == rank(peer)]
+            peer = self._choose_balanced([peer, *equals])
         return peer, self.cache.store(peer.store_id)
 
     def _may_ask(self, peer: Peer, state: _SendState, now_ns: int) -> bool:
@@ -452,11 +445,10 @@ class RegionClient:
                 shared_labels[store.node] = sum(
                     label in self.options.labels for label in store.labels
                 )
-        return peer_by_node[
-            self._balancer.order(list(peer_by_node), shared_labels, self.pacer.monotonic_ns())[
-                0
-            ]
-        ]
+        nodes = self._balancer.order(
+            list(peer_by_node), shared_labels, self.pacer.monotonic_ns()
+        )
+        return peer_by_node[nodes[0]]
 
     def _breaker(self, store_id: int) -> Breaker:
         if store_id not in self._breakers:
@@ -583,10 +575,8 @@ class RegionClient:
         if leader is None or leader.id == peer.id:
             return Retry("no-leader", "no-leader")
         state.redirects += 1
-        if (
-            leader.id in state.tried_peers or state.redirects > REDIRECTS_MAX
-        ):  # they name each other
-            places.LEADERS_DISAGREE.reached()
+        if leader.id in state.tried_peers or state.redirects > REDIRECTS_MAX:
+            places.LEADERS_DISAGREE.reached()  # they name each other
             state.redirects = 0
             state.tried_peers.clear()
             return Retry("no-leader", "no-leader")

@@ -155,11 +155,8 @@ class Resolver:
     async def _check_txn_status(
         self, lock: LockInfo, caller_ts: int, now_ts: int, budget: RetryBudget
     ) -> Status:
-        expired, force_sync_commit, rollback_if_not_exist = (
-            _left_ms(lock.start_ts, lock.ttl_ms, now_ts) < 0,
-            False,
-            False,
-        )
+        expired = _left_ms(lock.start_ts, lock.ttl_ms, now_ts) < 0
+        force_sync_commit = rollback_if_not_exist = False
         while True:
             request = CheckTxnStatus(
                 lock.primary,

@@ -87,11 +87,7 @@ class Snapshot:
         pairs_by_region = await self._regions.for_each_region(
             list(dict.fromkeys(keys)), budget, read_region
         )
-        pairs = {
-            key: value
-            for region_pairs in pairs_by_region
-            for key, value in region_pairs.items()
-        }
+        pairs = {key: value for part in pairs_by_region for key, value in part.items()}
         return {key: pairs[key] for key in keys if key in pairs}
 
     async def scan(
@@ -202,7 +198,7 @@ class ScannedRange(msgspec.Struct, frozen=True):
 
         Raises:
             Definite: write-conflict; a key has appeared.
-            OutOfPatience: the range could not be read in time.
+            RetriesExhausted: the range could not be read in time.
         """
         # The keys of the first scan are locked, so they still exist.  One more pair shows a new key.
         pairs = await reader.scan(self.start, self.end, len(self.keys) + 1, budget)

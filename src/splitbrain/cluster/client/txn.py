@@ -85,7 +85,6 @@ class TxnClient:
         regions: sends requests to PD and regions for all its transactions.
         coordinator: commits groups of transactions; may be shared with other clients.
         probes: how often the changed path of each seeded bug of this client ran.
-        conflict_stats: statistics of conflicts.
     """
 
     def __init__(
@@ -327,11 +326,11 @@ class Transaction:
 
     async def batch_get(self, keys: Sequence[bytes]) -> dict[bytes, bytes]:
         self._check_usable()
+        mutations = self._state.mutations
         own_writes = {
-            key: self._state.mutations[key]
+            key: mutations[key]
             for key in keys
-            if key in self._state.mutations
-            and self._state.mutations[key].kind is not MutationKind.LOCK
+            if key in mutations and mutations[key].kind is not MutationKind.LOCK
         }
         snapshot_keys = [key for key in keys if key not in own_writes]
         budget = self._regions.new_budget()
@@ -446,11 +445,7 @@ class Transaction:
         Args:
             keys: the keys, and for each whether it should not exist.
         """
-        new_keys = {
-            key: should_not_exist
-            for key, should_not_exist in keys.items()
-            if key not in self._locked_values
-        }
+        new_keys = {key: keys[key] for key in keys if key not in self._locked_values}
         if new_keys:
             self._locked_values.update(await self._acquire_locks(new_keys))
         for key, should_not_exist in keys.items():
@@ -512,11 +507,7 @@ class Transaction:
                     raise Definite("lock-timeout", "others had the key until the end") from None
                 raise
             state.confirmed_locks.update(dict.fromkeys(keys, for_update_ts))
-            return {
-                key: value
-                for region_values in values_by_region
-                for key, value in region_values.items()
-            }
+            return {key: value for part in values_by_region for key, value in part.items()}
 
     async def _request_region_locks(
         self,
@@ -574,12 +565,11 @@ class Transaction:
             await self.rollback()
             raise
         state = self._state
-        if state.mutations:
-            for key in state.read_unlocked:
-                state.mutations.setdefault(key, Mutation(MutationKind.LOCK, key))
         if not state.mutations:
             state.over = True
             return self.facts
+        for key in state.read_unlocked:
+            state.mutations.setdefault(key, Mutation(MutationKind.LOCK, key))
         try:
             await self._commit(self._regions.new_budget())
         except Definite:

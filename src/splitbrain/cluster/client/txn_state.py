@@ -55,9 +55,6 @@ class StepFault(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """A fault at steps of transactions.
 
     Attributes:
-        action: ``pause`` or ``drop``.
-        steps: the steps at which it strikes.
-        pause_s: duration of the pause.
         count: how often it hits; a transaction may be hit at several steps.
     """
 

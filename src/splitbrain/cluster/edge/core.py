@@ -54,11 +54,9 @@ class Batch(msgspec.Struct, frozen=True):
     """A request of the proxy to the cluster, for one transaction.
 
     Attributes:
-        identity: the identity of the queue.
         writer: the name of this process.
         inherited_number: the last number that was in the queue when the process started.
         writes: writes to apply in order, except those that have already taken effect.
-        keys: keys to read.
     """
 
     identity: str
@@ -93,7 +91,6 @@ class EdgeCore:
     """The pending writes and the cache of one proxy.
 
     Args:
-        identity: the identity of the queue.
         writer: a name that no other process has.
         last_number: the number of the queue's newest write.
         pending_writes: the writes in the queue.
@@ -144,18 +141,16 @@ class EdgeCore:
         value, as_of_ns = None, now_ns
         key_writes = list(self._pending_by_key.get(key, ()))
         overwrites = [
-            position for position, write in enumerate(key_writes) if write.action != "append"
+            index for index, write in enumerate(key_writes) if write.action != "append"
         ]
         if overwrites:  # the last overwrite hides everything before it
             key_writes = key_writes[overwrites[-1] :]
         else:
             value, as_of_ns = self._cache.get(key, (None, -self._max_age_ns - 1))
-            if (
-                2 * (now_ns - as_of_ns) > self._max_age_ns
-                and len(self._requested_keys) < CACHED_MAX
-            ):
+            age_ns = now_ns - as_of_ns
+            if 2 * age_ns > self._max_age_ns and len(self._requested_keys) < CACHED_MAX:
                 self._requested_keys[key] = None
-            if now_ns - as_of_ns > self._max_age_ns:
+            if age_ns > self._max_age_ns:
                 return None
         for write in key_writes:
             value = write.apply_to(value)
@@ -201,9 +196,8 @@ class EdgeCore:
             self._pending_by_key[key].popleft()
             if not self._pending_by_key[key]:
                 del self._pending_by_key[key]
-            self._cache.pop(
-                key, None
-            )  # the cached value lacks that write; the answer may have a new one
+            # The cached value lacks that write; the answer may have a new one.
+            self._cache.pop(key, None)
 
 
 # -- delivery of a batch -----------------------------------------------------------------------

@@ -49,7 +49,6 @@ class EdgeStatus(msgspec.Struct, frozen=True, kw_only=True):
         linked: the last attempt to reach the cluster succeeded.
         waiting: number of writes that the cluster does not have yet, as far as the proxy knows.
         last: the number of the newest write.
-        identity: the identity of the queue.
         damage: what is wrong with the queue file; it takes no new writes until it is replaced.
         problem: why the last attempt failed.
     """
@@ -66,8 +65,6 @@ class EdgeProxy:
     """One proxy.  After a crash, a new one continues with the same queue.
 
     Args:
-        queue: the durable queue.
-        exchange: delivers a batch to the cluster.
         pacer: the clock for the ages of values.
         new_identity: makes a name that no other queue or process has.
         log: called with messages for the operator.
@@ -128,8 +125,6 @@ class EdgeProxy:
         """Accept a write, and return its number once it is on disk.
 
         Args:
-            action: what to do with the key.
-            key: the key.
             value: the value to put or append.
             number: a number that the device chooses, greater than that of its previous write.  The same
                 write with the same number is acknowledged again, and has no second effect.  So a device

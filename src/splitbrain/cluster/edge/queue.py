@@ -141,9 +141,8 @@ class Queue:
             self._read_receipts(writes)
         except (sqlite3.DatabaseError, UnicodeError) as error:
             damage = damage or str(error)
-        if (
-            damage
-        ):  # a write without a valid row may be lost, so its retry must not be acknowledged
+        # A write without a valid row may be lost, so its retry must not be acknowledged.
+        if damage:
             numbers = {write.number for write in writes}
             self._receipts = {n: digest for n, digest in self._receipts.items() if n in numbers}
         return Content(
@@ -245,9 +244,8 @@ class Queue:
         while (damaged_path := path.with_name(f"{path.name}.damaged-{number}")).exists():
             number += 1
         path.rename(damaged_path)
-        Path(f"{path}-journal").unlink(
-            missing_ok=True
-        )  # else SQLite would apply it to the new file
+        # SQLite would apply the old journal to the new file.
+        Path(f"{path}-journal").unlink(missing_ok=True)
         self._open()
         return str(damaged_path)
 

@@ -259,7 +259,6 @@ def serve_edge(
         endpoints: HOST:PORT of members of the placement driver, which need not answer yet.
         directory: of the queue; created if it is missing.
         port: 0 for any free one.
-        options: of the proxy.
         tls: the files for a cluster that uses TLS.
         announce: called with the address once the proxy serves.
         log: called with messages for the operator.
@@ -333,14 +332,11 @@ def _open_queue(directory: Path) -> Iterator[Queue]:
         yield queue
 
 
-@contextlib.contextmanager
-def _listen(port: int) -> Iterator[socket.socket]:
+def _listen(port: int) -> socket.socket:
     try:
-        listener = listen(("127.0.0.1", port))
+        return listen(("127.0.0.1", port))
     except OSError as error:
         reason = os.strerror(error.errno or 0)
         raise HostError(
             f"port {port}: {reason}; choose another one with --port, or 0 for any"
         ) from error
-    with listener:
-        yield listener

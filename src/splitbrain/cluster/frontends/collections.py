@@ -67,9 +67,9 @@ async def _matching_documents(
         documents.update(_matching_rows(table, dict(pairs), matches))
     if limit:
         documents = dict([*documents.items()][:limit])
-    return (
-        _matching_rows(table, await tables.lock([*documents]), matches) if lock else documents
-    )
+    if lock:
+        return _matching_rows(table, await tables.lock([*documents]), matches)
+    return documents
 
 
 def _matching_rows(

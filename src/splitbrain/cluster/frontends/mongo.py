@@ -54,7 +54,6 @@ class MongoServer:
     """Serves MongoDB's drivers; a session may use several of their connections.
 
     Args:
-        client: of the cluster.
         password: of all users; empty: none.
         tls: clients have to use it; None: no TLS.
     """

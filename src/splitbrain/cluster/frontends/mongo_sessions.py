@@ -80,9 +80,8 @@ class Sessions:
         session_id, number = command["lsid"]["id"], command["txnNumber"]
         session = self._sessions.pop(session_id, None) or _Session(self._client)
         self._sessions[session_id], session.used_s = session, time.monotonic()
-        while (
-            next(iter(self._sessions.values())).used_s < session.used_s - IDLE_MINUTES_MAX * 60
-        ):
+        expired_s = session.used_s - IDLE_MINUTES_MAX * 60
+        while next(iter(self._sessions.values())).used_s < expired_s:
             await self._sessions.popitem(last=False)[1].abort()
         async with session.lock:
             _check_not_older(number, session.number)
@@ -143,10 +142,8 @@ class Sessions:
             session.require_open(number)
             session.has_written |= name not in ("find", "aggregate")
             try:
-                if name == "create" and session.read_level != "local":
-                    subject = (
-                        f"create in a transaction with read concern {session.read_level!r}"
-                    )
+                if name == "create" and (level := session.read_level) != "local":
+                    subject = f"create in a transaction with read concern {level!r}"
                     raise Unsupported(subject, code=INVALID_OPTIONS)
                 reply = await session.transactions.run(statement)
             except BaseException:

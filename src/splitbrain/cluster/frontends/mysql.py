@@ -47,9 +47,8 @@ _PACKET_BYTES_MAX: Final = 2**24 - 1
 _STATEMENTS_MAX: Final = 10_000
 _RESET_CONNECTION: Final = 31
 
-logging.getLogger("sqlglot").setLevel(
-    logging.ERROR
-)  # it warns about statements that are refused below
+# sqlglot warns about statements that are refused below.
+logging.getLogger("sqlglot").setLevel(logging.ERROR)
 
 
 class _ConnectionLost(Exception):

@@ -47,6 +47,8 @@ CAPABILITIES: Final = (
 _UTF8: Final = 45
 _BINARY: Final = 63
 _NUMBER_WIDTH: Final = 80
+_LENGTH_SIZES: Final = {0xFC: 2, 0xFD: 3, 0xFE: 8}
+"""The size of a length-encoded integer, by the byte before it."""
 _STRUCT_FORMATS: Final = {
     FIELD_TYPE.TINY: "b",
     FIELD_TYPE.SHORT: "h",
@@ -97,11 +99,7 @@ class Reader:
 
     def length(self) -> int:
         first = self.number(1)
-        return (
-            self.number({0xFC: 2, 0xFD: 3, 0xFE: 8}[first])
-            if first in (0xFC, 0xFD, 0xFE)
-            else first
-        )
+        return self.number(_LENGTH_SIZES[first]) if first in _LENGTH_SIZES else first
 
     def sized(self) -> bytes:
         return self.take(self.length())
@@ -118,7 +116,7 @@ class Reader:
 def length(value: int) -> bytes:
     if value < 0xFB:
         return bytes([value])
-    for first, size in ((0xFC, 2), (0xFD, 3), (0xFE, 8)):
+    for first, size in _LENGTH_SIZES.items():
         if value < 256**size:
             return bytes([first]) + value.to_bytes(size, "little")
     raise AssertionError(f"{value} does not fit")

@@ -122,7 +122,6 @@ async def serving(
     """Serve clients of the cluster with these members of the placement driver, until the block ends.
 
     Args:
-        options: where to serve which clients.
         pd: addresses of the placement driver.
         labels: of the stores.
         tell: tells the placement driver which rows belong on stores with which label.

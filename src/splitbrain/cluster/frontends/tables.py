@@ -88,7 +88,6 @@ class Table(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """A table, or a collection.
 
     Attributes:
-        name: its database, and its own name.
         id: see the format above.
         key: the columns of the primary key.
         columns: empty: it is a collection, whose documents have any fields.
@@ -202,17 +201,13 @@ class Tables:
         table = Table(
             name=name, id=self.txn.facts.start_ts, key=tuple(key), columns=tuple(columns)
         )
-        table_key = _key(b"t", *name)
-        await self._lock([table_key])
-        self._writes[table_key] = msgspec.json.encode(table)
+        await self._lock_and_write(_key(b"t", *name), msgspec.json.encode(table))
         self._tables[name] = table
         return table
 
     async def drop(self, table: Table) -> None:
         """Remove a table; ``purge`` removes its rows."""
-        table_key = _key(b"t", *table.name)
-        await self._lock([table_key])
-        self._writes[table_key] = None
+        await self._lock_and_write(_key(b"t", *table.name), None)
         self._tables[table.name] = None
 
     async def purge(self, table: Table, limit: int) -> bool:
@@ -254,18 +249,14 @@ class Tables:
 
     async def set_database(self, name: str, *, exists: bool) -> None:
         """Create a database, or remove it; ``drop`` removes its tables."""
-        key = _key(b"d", name)
-        await self._lock([key])
-        self._writes[key] = name.encode() if exists else None
+        await self._lock_and_write(_key(b"d", name), name.encode() if exists else None)
         await self.set_database_state(name, "")
 
     async def database_state(self, name: str) -> str:
         return (await self.txn.get(_key(b"o", name)) or b"").decode()
 
     async def set_database_state(self, name: str, state: DatabaseState) -> None:
-        key = _key(b"o", name)
-        await self._lock([key])
-        self._writes[key] = state.encode() or None
+        await self._lock_and_write(_key(b"o", name), state.encode() or None)
 
     # -- sessions ---------------------------------------------------------------------------
 
@@ -303,6 +294,10 @@ class Tables:
         if not keys:
             return {}
         return await (self.txn.lock(keys) if self._locks else self.txn.batch_get(keys))
+
+    async def _lock_and_write(self, key: bytes, data: bytes | None) -> None:
+        await self._lock([key])
+        self._writes[key] = data
 
     def put(self, table: Table, row: Row) -> None:
         """Write a row whose key is locked."""

@@ -39,9 +39,7 @@ class LockInfo(msgspec.Struct, frozen=True, array_like=True, gc=False):
     Attributes:
         key: the locked key, as the user knows it.
         primary: the key that decides over the transaction.
-        start_ts: which transaction.
         ttl_ms: how long after start_ts (physical part) it must be respected.
-        kind: what it will become.
         for_update_ts: not 0 in a pessimistic transaction.
         txn_size: how many keys the transaction has, about.
         min_commit_ts: the commit timestamp is at least this; 0: it must not be pushed.

@@ -38,7 +38,6 @@ class RegionMessage(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A message between two peers of a region.
 
     Attributes:
-        region_id: of which region.
         from_peer: id of the sending peer.
         to_peer: id of the peer that it is for: another one that sits there, before or after it,
             must not take it.

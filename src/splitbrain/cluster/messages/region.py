@@ -94,10 +94,8 @@ class Context(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Zero means unset, and is not checked.
 
     Attributes:
-        region_id: region of the key.
         conf_version: membership part of the region's epoch; not checked for reads and writes.
         version: range part of the epoch; must be equal, a newer client is refused too.
-        store_id: which store is meant.
         peer_id: id of the region's peer on that store.
         term: not 0 only from a caller that wants StaleCommand when the term has moved on.
         isolation: of transactional reads.
@@ -105,7 +103,6 @@ class Context(msgspec.Struct, frozen=True, array_like=True, gc=False):
             the read, or committed after it.
         committed_locks: start timestamps whose locks a read takes for committed before it.
         is_retry: the client may have sent this before.
-        cluster_id: of the cluster that is meant.
     """
 
     region_id: int = REGION_ID

@@ -517,10 +517,8 @@ class SafeTs(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """From ``index`` on the region's state as of versions up to ``safe_ts`` does not change.
 
     Attributes:
-        region_id: of which region.
         version: the region's range by its epoch; it says nothing of another range.
         index: of an entry; a replica that has applied it has all that was committed by then.
-        safe_ts: up to which versions.
     """
 
     region_id: int

@@ -158,7 +158,6 @@ class Cluster:
         regions: as last reported by heartbeats; newer than in ``state``.
         stores: stores and their liveness.
         topology: the history of changes, for watchers.
-        operators: the running operators.
         placement: where ranges of keys belong.
         regions_to_save: regions whose range or peers differ from ``state``, by id.
     """
@@ -316,8 +315,7 @@ class Cluster:
             is_idle = self.operators.get(info.region.id) is None
             if is_idle and self.operators.free_slots(Kind.REPLICA) > 0:
                 self._add(view, check(view, info))
-        for operator in evict_leaders(view):
-            self.operators.add(operator, self.regions.get(operator.region_id), now_ns)
+        self.add_operators(evict_leaders(view), now_ns)
         self._add(view, split_largest(view))
         self._add(view, split_at_rules(view))
         if self.config.balance_leaders:
@@ -381,9 +379,8 @@ class Cluster:
     def _is_prepared(self, now_ns: int) -> bool:
         """Has a new leader received enough heartbeats?  Otherwise it would replace silent peers."""
         max_wait_ns = self.config.ns(2 * self.config.region_heartbeat_s)
-        return now_ns - self._start_ns > max_wait_ns or len(self._reported_regions) >= len(
-            self.regions
-        )
+        all_reported = len(self._reported_regions) >= len(self.regions)
+        return all_reported or now_ns - self._start_ns > max_wait_ns
 
     def _empty_offline_stores(self, view: ClusterView) -> list[SetStoreState]:
         """Changes that make empty offline stores tombstones.
@@ -430,10 +427,8 @@ class Cluster:
 
     def status(self, now_ns: int) -> dict[str, Any]:
         """Stores and operators; JSON-able."""
-        leaders: Counter[int] = Counter(info.leader_store for info in self.regions)
-        peers: Counter[int] = Counter(
-            peer.store_id for info in self.regions for peer in info.region.peers
-        )
+        leaders = Counter(info.leader_store for info in self.regions)
+        peers = Counter(peer.store_id for info in self.regions for peer in info.region.peers)
         live = set(self.stores.live_stores(now_ns))
         return {
             "revision": self.topology.revision,
@@ -460,9 +455,7 @@ class Cluster:
 
 def _has_quorum(info: RegionInfo, live: Collection[int]) -> bool:
     """Is a majority of the region's voters on live stores?"""
-    voters = [
-        peer.store_id in live for peer in info.region.peers if peer.role is not PeerRole.LEARNER
-    ]
+    voters = [p.store_id in live for p in info.region.peers if p.role is not PeerRole.LEARNER]
     return info.leader is not None and 2 * sum(voters) > len(voters)
 
 
@@ -541,9 +534,7 @@ def answer_query(cluster: Cluster, request: Any, now_ms: int) -> Any:
             return pd.GetStoreReply(store, cluster.stores.stats(store.id))
         case pd.GetAllStores():
             hidden_state = StoreState.TOMBSTONE if request.exclude_tombstone else None
-            stores = (
-                store for store in cluster.stores.all() if store.state is not hidden_state
-            )
+            stores = (s for s in cluster.stores.all() if s.state is not hidden_state)
             return pd.GetAllStoresReply(tuple(stores))
         case pd.GetClusterInfo():
             return pd.GetClusterInfoReply(cluster.is_bootstrapped)

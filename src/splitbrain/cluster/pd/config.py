@@ -36,7 +36,6 @@ class PdConfig(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         scale: multiplies all times.
         heartbeat_s: interval between heartbeats of PD's own Raft group.
         election_s: lower bound of its randomised election timeout.
-        ticks_per_election: ticks in one election timeout.
         max_pending: maximum number of waiting requests; PD refuses more as busy.
         leader_operators: maximum number of concurrent leader transfers.  (TiKV: 4)
         replica_operators: maximum number of concurrent repairs.  (TiKV: 64)

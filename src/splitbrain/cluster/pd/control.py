@@ -114,15 +114,12 @@ class MergeRegion(msgspec.Struct, tag_field="verb", tag="merge-region"):
 
     def operator(self, view: ClusterView) -> Operator | None:
         info = _region(view, self.region)
-        neighbours = {
-            neighbour.region.id: neighbour for neighbour in view.regions.neighbours(self.region)
-        }
+        neighbours = {each.region.id: each for each in view.regions.neighbours(self.region)}
         if self.into not in neighbours:
             raise ValueError(f"region {self.into} is no neighbour of {self.region}")
         operator = merge_region(view, "merge-region", Kind.ADMIN, info, neighbours[self.into])
-        if (
-            operator is None
-        ):  # otherwise schedulers might keep one of them busy at every attempt
+        if operator is None:
+            # Otherwise schedulers might keep one of them busy at every attempt.
             view.operators.pause_scheduling((self.region, self.into), view.now_ns)
         return operator
 

@@ -155,7 +155,12 @@ class PdNode:
         if error is not None:
             call.refuse(error)
         elif type(message) is pd.GetMembers:
-            call.answer(self._members_reply())
+            members = tuple(
+                PdMember(name, id_) for id_, name in enumerate(self._config.nodes, 1)
+            )
+            call.answer(
+                pd.GetMembersReply(members, self._group.leader, self._config.cluster_id)
+            )
         else:
             reply = self._handle_request(call)
             if reply is not None:
@@ -178,16 +183,8 @@ class PdNode:
         return None
 
     def _pending_count(self) -> int:
-        """How many requests wait."""
         queued = len(self._ids_queue) + len(self._pending_changes) + len(self._watchers)
         return queued + len(self._oracle)
-
-    def _members_reply(self) -> pd.GetMembersReply:
-        members = tuple(
-            PdMember(name, member_id)
-            for member_id, name in enumerate(self._config.nodes, start=1)
-        )
-        return pd.GetMembersReply(members, self._group.leader, self._config.cluster_id)
 
     def _handle_request(self, call: Waiting) -> Any:
         """The reply; None if it follows later, or was already sent."""
@@ -307,9 +304,7 @@ class PdNode:
 
     def on_snapshot(self, index: int) -> None:
         """A snapshot has replaced entries up to ``index``: the outcome of their requests is unknown."""
-        for position in sorted(
-            position for position in self._pending_changes if position <= index
-        ):
+        for position in sorted(each for each in self._pending_changes if each <= index):
             for call in self._pending_changes.pop(position).values():
                 places.CHANGE_SKIPPED.reached()
                 call.refuse(PdUndetermined())
@@ -330,10 +325,7 @@ class PdNode:
     def on_step_down(self) -> None:
         """Refuse requests that are not in the log; the log decides the outcome of the others."""
         self._oracle.on_step_down()
-        calls = [
-            *(call for call, _ in self._ids_queue),
-            *(call for _, call in self._watchers),
-        ]
+        calls = [call for call, _ in self._ids_queue] + [call for _, call in self._watchers]
         self._ids_queue.clear()
         self._watchers.clear()
         self._ids.drop()
@@ -380,13 +372,10 @@ class PdNode:
         self._oracle.save_next_window()
         # Reserve enough ids for all waiting requests, or else the queue might grow for ever.  Without
         # any, reserve enough for a round of the schedulers.
-        requested_count = sum(reservation_size for _, reservation_size in self._ids_queue)
+        requested_count = sum(count for _, count in self._ids_queue)
         needed_count = requested_count or min(64, self._config.id_block)
-        reservation_size = self._ids.reservation_size(needed_count)
-        if (
-            reservation_size is not None
-            and self._group.propose(ReserveIds(reservation_size)) is None
-        ):
+        size = self._ids.reservation_size(needed_count)
+        if size is not None and self._group.propose(ReserveIds(size)) is None:
             self._ids.on_reservation_refused()
         if cluster.regions_to_save:
             batch = list(cluster.regions_to_save.values())[:MAX_REGIONS_PER_SAVE]
@@ -475,11 +464,8 @@ class PdNode:
                 f"{verb}: {self._env.node} does not lead the placement driver, but {leader}; ask there"
             )
         if verb == "regions":
-            return {
-                "regions": [
-                    msgspec.to_builtins(info.to_pd_region()) for info in cluster.regions
-                ]
-            }
+            regions = [msgspec.to_builtins(info.to_pd_region()) for info in cluster.regions]
+            return {"regions": regions}
         now_ns, now_ms = self._env.clock.monotonic_ns(), self._oracle.now_ms()
         result = run_verb(cluster, now_ns, now_ms, self._allocate_ids, verb, arguments)
         if not isinstance(result, bool):

@@ -145,11 +145,7 @@ class Placement:
     def boundary(self, region: Region) -> bytes | None:
         """The first key inside the region at which a rule begins or ends."""
         bounds = (bound for rule in self._rules for bound in (rule.start, rule.end))
-        inside = (
-            bound
-            for bound in bounds
-            if region.start < bound and (not region.end or bound < region.end)
-        )
+        inside = (b for b in bounds if region.start < b and (not region.end or b < region.end))
         return min(inside, default=None)
 
 
@@ -172,7 +168,6 @@ class ClusterView:
         peers: how many peers it will have.
         sizes: how many bytes it will have; see ``RegionInfo.weight_bytes``.
         evict_leader_stores: stores that must not have leaders.
-        placement: the rules for ranges of keys.
     """
 
     def __init__(
@@ -228,10 +223,8 @@ class ClusterView:
             return False  # a single peer is always the leader
         stats = self.stores.stats(store_id)
         is_full = stats.capacity > 0 and stats.available < LOW_SPACE * stats.capacity
-        is_busy = (
-            stats.is_busy
-            or self.operators.incoming_peers(store_id) >= self.config.store_additions
-        )
+        incoming = self.operators.incoming_peers(store_id)
+        is_busy = stats.is_busy or incoming >= self.config.store_additions
         return not is_full and not is_busy
 
     def isolation_penalty(
@@ -372,15 +365,11 @@ def merge_region(
     """
     if not (is_healthy(view, info) and is_healthy(view, target)):
         return None
-    source_stores, target_stores = (
-        {peer.store_id for peer in side_info.region.peers} for side_info in (info, target)
-    )
+    source_stores = {peer.store_id for peer in info.region.peers}
+    target_stores = {peer.store_id for peer in target.region.peers}
     goals: list[Goal] = []
-    for from_store, to in zip(
-        sorted(source_stores - target_stores),
-        sorted(target_stores - source_stores),
-        strict=False,
-    ):
+    leaving, joining = source_stores - target_stores, target_stores - source_stores
+    for from_store, to in zip(sorted(leaving), sorted(joining), strict=False):
         old, peer = info.region.peer_on(from_store), view.new_peer(to)
         if peer is None or old is None:
             return None

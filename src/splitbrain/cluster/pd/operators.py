@@ -171,9 +171,8 @@ class EnterJoint(Goal, frozen=True):
         promoted_roles = (PeerRole.INCOMING_VOTER, PeerRole.VOTER)
         demoted_roles = (PeerRole.DEMOTING_VOTER, PeerRole.LEARNER)
         promoted = sum(_role(info, store_id) in promoted_roles for store_id in self.promote)
-        return promoted + sum(
-            _role(info, store_id) in demoted_roles for store_id in self.demote
-        )
+        demoted = sum(_role(info, store_id) in demoted_roles for store_id in self.demote)
+        return promoted + demoted
 
     def step(self, info: RegionInfo) -> Step:
         promoted = [_voter_change(_peer(info, store_id)) for store_id in self.promote]
@@ -322,6 +321,7 @@ class Operators:
 
     def __init__(self, config: PdConfig) -> None:
         self._config = config
+        self._start_timeout_ns = config.ns(START_HEARTBEATS * config.region_heartbeat_s)
         self._running: dict[int, _Running] = {}
         self._paused_until_ns: dict[int, int] = {}
         """Until when schedulers ignore a region."""
@@ -347,15 +347,12 @@ class Operators:
 
     def pause_scheduling(self, region_ids: Iterable[int], now_ns: int) -> None:
         """Keep schedulers off these regions for a while: a merge waits until they are idle."""
-        deadline_ns = now_ns + self._config.ns(
-            START_HEARTBEATS * self._config.region_heartbeat_s
-        )
         self._paused_until_ns = {
             region_id: until_ns
             for region_id, until_ns in self._paused_until_ns.items()
             if until_ns > now_ns
         }
-        self._paused_until_ns.update(dict.fromkeys(region_ids, deadline_ns))
+        self._paused_until_ns.update(dict.fromkeys(region_ids, now_ns + self._start_timeout_ns))
 
     def is_scheduling_paused(self, region_id: int, now_ns: int) -> bool:
         """Do schedulers have to ignore the region?"""
@@ -391,8 +388,7 @@ class Operators:
                 return False
             places.OPERATOR_REPLACED.reached()
             self._end(running, "replaced")
-        start_ns = self._config.ns(START_HEARTBEATS * self._config.region_heartbeat_s)
-        self._running[operator.region_id] = _Running(operator, now_ns + start_ns)
+        self._running[operator.region_id] = _Running(operator, now_ns + self._start_timeout_ns)
         return True
 
     def on_region_removed(self, region_id: int) -> None:
@@ -403,10 +399,9 @@ class Operators:
 
     def expire(self, now_ns: int) -> None:
         """End operators that took too long, even without heartbeats of their regions."""
-        for running in [
-            operator for operator in self._running.values() if now_ns > operator.deadline_ns
-        ]:
-            self._end(running, "timeout")
+        for running in list(self._running.values()):
+            if now_ns > running.deadline_ns:
+                self._end(running, "timeout")
 
     def cancel_additions(self, lost_stores: Iterable[int]) -> None:
         """End operators that would add a peer to these stores."""
@@ -418,10 +413,8 @@ class Operators:
     def cancel_outdated_merges(self, neighbours_of: Callable[[int], Collection[int]]) -> None:
         """End merges whose target is no longer a neighbour, by ``neighbours_of(region_id)``."""
         for running in list(self._running.values()):
-            last = running.operator.goals[-1]
-            if isinstance(last, MergeInto) and last.target.id not in neighbours_of(
-                running.operator.region_id
-            ):
+            last, region_id = running.operator.goals[-1], running.operator.region_id
+            if isinstance(last, MergeInto) and last.target.id not in neighbours_of(region_id):
                 self._end(running, "stale")
 
     def next_step(self, info: RegionInfo, now_ns: int) -> Step | None:
@@ -442,18 +435,16 @@ class Operators:
         if running.goal_index == len(goals):
             self._end(running, "success")
             return None
-        if self._has_foreign_changes(running, info) or not goals[
-            running.goal_index
-        ].is_possible(info):
+        goal = goals[running.goal_index]
+        if self._has_foreign_changes(running, info) or not goal.is_possible(info):
             self._end(running, "stale")
             return None
-        resend_ns = self._config.ns(self._config.resend_s)
-        if running.sent_ns is not None and now_ns - running.sent_ns < resend_ns:
-            return None
         if running.sent_ns is not None:
+            if now_ns - running.sent_ns < self._config.ns(self._config.resend_s):
+                return None
             places.OPERATOR_REPEATED.reached()
         running.sent_ns = now_ns
-        return goals[running.goal_index].step(info)
+        return goal.step(info)
 
     def _has_foreign_changes(self, running: _Running, info: RegionInfo) -> bool:
         """Has ``conf_version`` increased by more than the operator's own steps?"""

@@ -119,9 +119,8 @@ class RegionTree:
             del self._starts[old_info.region.start]
         self._by_id[region.id] = info
         self._starts[region.start] = region.id
-        changed = old_info is None or (old_info.region, old_info.leader) != (
-            region,
-            info.leader,
+        changed = (
+            old_info is None or old_info.region != region or old_info.leader != info.leader
         )
         return Accepted(changed, removed)
 

@@ -65,9 +65,7 @@ def balance_leader(view: ClusterView) -> Operator | None:
     still has at least one more than the target after the transfer.
     """
     tolerance = max(1, view.config.leader_tolerance)
-    for source in sorted(
-        view.usable_stores, key=lambda store_id: (-view.leaders[store_id], store_id)
-    ):
+    for source in sorted(view.usable_stores, key=lambda id_: (-view.leaders[id_], id_)):
         candidates = [
             info
             for info in view.regions
@@ -97,9 +95,7 @@ def balance_region(view: ClusterView) -> Operator | None:
         return None
     average = sum(view.sizes.values()) / max(1, sum(view.peers.values()))
     margin = 2 * view.config.region_tolerance * average
-    for source in sorted(
-        view.usable_stores, key=lambda store_id: (-view.sizes[store_id], store_id)
-    ):
+    for source in sorted(view.usable_stores, key=lambda id_: (-view.sizes[id_], id_)):
         for info in view.regions:
             old = info.region.peer_on(source)
             if old is None or not _is_movable(view, info):
@@ -177,9 +173,7 @@ def merge_small(view: ClusterView, is_settled: Callable[[int], bool]) -> Operato
         if not max_keys or info.keys > max_keys or not is_settled(info.region.id):
             continue
         neighbours = view.regions.neighbours(info.region.id)
-        for target in sorted(
-            neighbours, key=lambda neighbour: (neighbour.keys, neighbour.region.id)
-        ):
+        for target in sorted(neighbours, key=lambda each: (each.keys, each.region.id)):
             if info.keys + target.keys > max_keys or not is_settled(target.region.id):
                 continue
             if 0 < view.config.merge_bytes < info.size_bytes + target.size_bytes:
@@ -251,10 +245,9 @@ def _scatter_leader(
 def _is_schedulable(view: ClusterView, info: RegionInfo) -> bool:
     """May a scheduler add an operator for the region?"""
     operators, region_id = view.operators, info.region.id
-    is_taken = operators.is_busy(region_id) or operators.is_scheduling_paused(
-        region_id, view.now_ns
-    )
-    return not is_taken and not is_joint(info.region)
+    if operators.is_busy(region_id) or operators.is_scheduling_paused(region_id, view.now_ns):
+        return False
+    return not is_joint(info.region)
 
 
 def _is_movable(view: ClusterView, info: RegionInfo) -> bool:
@@ -380,9 +373,8 @@ def _improve_location(view: ClusterView, info: RegionInfo) -> Operator | None:
     )
     others = [store_id for store_id in stores if store_id != worst.store_id]
     to = view.best_target(info, others)
-    if to is None or view.isolation_penalty(info, to, others) >= view.isolation_penalty(
-        info, worst.store_id, others
-    ):
+    old_penalty = view.isolation_penalty(info, worst.store_id, others)
+    if to is None or view.isolation_penalty(info, to, others) >= old_penalty:
         return None
     return replace_peer(view, "better-place", REPLICA, info, worst, to)
 

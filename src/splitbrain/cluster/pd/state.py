@@ -169,12 +169,10 @@ class PdState:
                 self.regions.put(info)
             return None
         if isinstance(command, Evict):
-            store_ids = frozenset({command.store_id})
-            self.evict_leader_stores = (
-                self.evict_leader_stores - store_ids
-                if command.stop
-                else self.evict_leader_stores | store_ids
-            )
+            if command.stop:
+                self.evict_leader_stores -= {command.store_id}
+            else:
+                self.evict_leader_stores |= {command.store_id}
             return None
         return self._change(command.request, command.now_ms)
 
@@ -219,18 +217,14 @@ class PdState:
         registered = self.stores.get(store.id)
         if registered is not None and registered.state is StoreState.TOMBSTONE:
             return PdStoreTombstone(store.id)
-        for other_store in self.stores.values():
-            same_address = (
-                store.node == other_store.node and store.address == other_store.address
-            )
+        for other in self.stores.values():
+            same_address = store.node == other.node and store.address == other.address
             if (
                 same_address
-                and other_store.id != store.id
-                and other_store.state is not StoreState.TOMBSTONE
+                and other.id != store.id
+                and other.state is not StoreState.TOMBSTONE
             ):
-                return PdInvalid(
-                    f"store {other_store.id} is at {store.node} {store.address} already"
-                )
+                return PdInvalid(f"store {other.id} is at {store.node} {store.address} already")
         state = StoreState.UP if registered is None else registered.state
         self.stores[store.id] = msgspec.structs.replace(store, state=state)
         self.ids_end = max(self.ids_end, store.id + 1)
@@ -289,11 +283,8 @@ class PdState:
             until_ms = now_ms + min(request.ttl_s, MAX_TTL_S) * 1000
             service = Service(request.service_id, request.safe_point, until_ms)
             self.services[request.service_id] = service
-        min_service = min(
-            self.live_services(now_ms),
-            key=lambda service: (service.safe_point, service.id),
-            default=None,
-        )
+        services = self.live_services(now_ms)
+        min_service = min(services, key=lambda each: (each.safe_point, each.id), default=None)
         if min_service is None:
             return UpdateServiceGcSafePointReply("", 0, self.gc_safe_point)
         ttl_s = (min_service.until_ms - now_ms) // 1000

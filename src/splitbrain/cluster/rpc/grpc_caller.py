@@ -27,7 +27,7 @@ import asyncio
 import contextlib
 from abc import ABC, abstractmethod
 from collections import deque
-from collections.abc import Awaitable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any, get_args
 
 import grpc
@@ -236,10 +236,8 @@ class TsoStream(Stream):
 
     def _on_frame(self, frame: Any) -> None:
         if self._pending:
-            future = (
-                self._pending.popleft()
-            )  # requests that have timed out are still in this queue
-            if not future.done():
+            future = self._pending.popleft()
+            if not future.done():  # requests that have timed out are still in this queue
                 future.set_result(frame)
 
     def _take_pending(self) -> list[asyncio.Future[Any]]:
@@ -342,16 +340,18 @@ class GrpcCaller:
         if self._cluster_id and type(request) in _PD_METHODS:
             wire.header.cluster_id = self._cluster_id
         if method is TSO:
-            return await _unwrap_rpc_error(
-                self._stream(node, TsoStream).call(wire, timeout_s=remaining_s)
-            )
-        if method.batch_name:
+            response = self._stream(node, TsoStream).call(wire, timeout_s=remaining_s)
+        elif method.batch_name:
             stream = self._stream(node, BatchStream)
-            return await _unwrap_rpc_error(
-                stream.call(method.batch_name, wire, timeout_s=remaining_s)
-            )
-        stub = self._stub(node, method)
-        return await stub(wire, timeout=remaining_s)
+            response = stream.call(method.batch_name, wire, timeout_s=remaining_s)
+        else:
+            return await self._stub(node, method)(wire, timeout=remaining_s)
+        try:
+            return await response
+        except EOFError as error:
+            if isinstance(error.__cause__, grpc.RpcError):  # that error has ended the stream
+                raise error.__cause__ from None
+            raise
 
     async def _call_own_service(self, node: str, request: Any, remaining_s: float) -> Any:
         key = (node, OWN_PATH)
@@ -392,16 +392,6 @@ class GrpcCaller:
             )
             self._stubs[node, method.path] = stub
         return stub
-
-
-async def _unwrap_rpc_error(response: Awaitable[Any]) -> Any:
-    """Await a stream's response; if an RpcError has ended the stream, raise that one."""
-    try:
-        return await response
-    except EOFError as error:
-        if isinstance(error.__cause__, grpc.RpcError):
-            raise error.__cause__ from None
-        raise
 
 
 def _error_reply(error: Any, method: Method | None) -> Any:

@@ -349,10 +349,8 @@ def _read_step(wire: Any, names: Names) -> Mapping[str, Any]:
     elif wire.HasField("change_peer"):
         step = pd_types.StepChangePeers((_CHANGE.from_wire(wire.change_peer, names),))
     elif wire.HasField("change_peer_v2"):
-        changes = wire.change_peer_v2.changes
-        step = pd_types.StepChangePeers(
-            tuple(_CHANGE.from_wire(change, names) for change in changes)
-        )
+        changes = (_CHANGE.from_wire(change, names) for change in wire.change_peer_v2.changes)
+        step = pd_types.StepChangePeers(tuple(changes))
     elif wire.HasField("merge"):
         step = pd_types.StepMerge(_REGION.from_wire(wire.merge.target, names))
     elif wire.HasField("split_region"):
@@ -380,10 +378,7 @@ _COUNT = custom(
 _SERVICE_SAFE_POINT = custom(
     "service_id ttl_s",
     lambda struct: {"service_id": struct.service_id.encode(), "TTL": struct.ttl_s},
-    lambda wire: {
-        "service_id": wire.service_id.decode(errors="replace"),
-        "ttl_s": wire.TTL,
-    },
+    lambda wire: {"service_id": wire.service_id.decode(errors="replace"), "ttl_s": wire.TTL},
 )
 
 

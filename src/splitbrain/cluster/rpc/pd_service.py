@@ -44,7 +44,6 @@ class PdService:
 
     Args:
         call_node: passes a request to the placement driver; returns None if that does not serve it.
-        names: the nodes, their store ids and addresses.
         cluster_id: contained in every reply; requests for another cluster are refused.
         warn: (kind, text) for the node's log; see ``rate_limited_log``.
     """
@@ -131,7 +130,6 @@ class StaticPd:
 
     Args:
         node: the store that replies.
-        names: all stores.
         leader: returns the name of the region's leader, or an empty string if it is unknown.
     """
 
@@ -154,18 +152,20 @@ class StaticPd:
             case pd.GetPrevRegion():  # the only region has no predecessor
                 return pd.GetRegionReply(error=PdRegionNotFound(key=request.key))
             case pd.GetRegionById():
-                return self._region_by_id(request.region_id)
+                if request.region_id != REGION_ID:
+                    return pd.GetRegionReply(error=PdRegionNotFound(request.region_id))
+                return pd.GetRegionReply(self._region())
             case pd.ScanRegions():
                 return pd.ScanRegionsReply((self._region(),))
             case pd.BatchScanRegions():
                 return pd.BatchScanRegionsReply((self._region(),))
             case pd.GetStore():
-                return self._store(request.store_id)
+                if not self._names.name_of(request.store_id):
+                    return pd.GetStoreReply(error=PdStoreNotFound(request.store_id))
+                return pd.GetStoreReply(self._meta(request.store_id))
             case pd.GetAllStores():
                 store_ids = range(1, len(self._names.nodes) + 1)
-                return pd.GetAllStoresReply(
-                    tuple(self._meta(store_id) for store_id in store_ids)
-                )
+                return pd.GetAllStoresReply(tuple(map(self._meta, store_ids)))
             case _:
                 return None
 
@@ -176,16 +176,6 @@ class StaticPd:
         leader_id = self._names.id_of(self._leader())
         leader = Peer(leader_id, leader_id) if leader_id else None
         return PdRegion(Region(REGION_ID, peers=peers), leader)
-
-    def _region_by_id(self, region_id: int) -> pd.GetRegionReply:
-        if region_id == REGION_ID:
-            return pd.GetRegionReply(self._region())
-        return pd.GetRegionReply(error=PdRegionNotFound(region_id))
-
-    def _store(self, store_id: int) -> pd.GetStoreReply:
-        if self._names.name_of(store_id):
-            return pd.GetStoreReply(self._meta(store_id))
-        return pd.GetStoreReply(error=PdStoreNotFound(store_id))
 
     def _meta(self, store_id: int) -> StoreMeta:
         return StoreMeta(store_id, self._names.name_of(store_id))

@@ -162,8 +162,6 @@ class Codec:
     """Converts a struct to its protobuf message and back.
 
     Args:
-        kind: the struct's type.
-        message_class: the protobuf message's class.
         fields: converters for the fields that differ.
         error_field: converter for errors; a message with an error contains nothing else.
 
@@ -205,20 +203,15 @@ class Codec:
             message_name = self.message_class.DESCRIPTOR.full_name
             raise TypeError(f"{self.kind.__name__}.{name} has no place in {message_name}")
         is_tuple = get_origin(hint) is tuple
-        inner = next(
-            (argument for argument in get_args(hint) if argument is not type(None)), hint
-        )
+        inner = next((arg for arg in get_args(hint) if arg is not type(None)), hint)
         if wire_fields[wire_name].message_type is not None:
             inner_codec = codec_for(inner, class_of(wire_fields[wire_name].message_type))
             if is_tuple:
                 return repeated(name, inner_codec, wire_name)
             return nested(name, inner_codec, wire_name, required=field.required)
         if isinstance(inner, type) and issubclass(inner, enum.IntEnum):
-            return (
-                _repeated_enum_field(name, inner, wire_name)
-                if is_tuple
-                else _enum_field(name, inner, wire_name)
-            )
+            make_field = _repeated_enum_field if is_tuple else _enum_field
+            return make_field(name, inner, wire_name)
         if is_tuple:
             return Field(
                 lambda struct, _: {wire_name: getattr(struct, name)},
@@ -266,8 +259,6 @@ class Method(NamedTuple):
 
     Attributes:
         path: its full path.
-        request: codec of requests.
-        reply: codec of replies.
         batch_name: its name in a BatchCommands stream; empty if it is never sent there.
     """
 

@@ -179,9 +179,8 @@ class Server:
         store_requests: tuple[type[Any], ...] = (*serves, ListRecords) if serves else ()
 
         async def call(request: Any) -> Any:
-            return await (
-                call_pd if isinstance(request, GetClusterInfo) else transport.call_node
-            )(request)
+            receiver = call_pd if isinstance(request, GetClusterInfo) else transport.call_node
+            return await receiver(request)
 
         own_service = OwnService(call, (*store_requests, *pd_requests))
         health_check = {"Check": unary(_check_health, health.HealthCheckRequest)}

@@ -123,11 +123,9 @@ def _text_of_mode(mode: str) -> str:
 
 
 def _mode_of_text(text: str) -> m.MismatchMode | None:
-    return (
-        m.MismatchMode(mode=text.removeprefix(_MODE_PREFIX))
-        if text.startswith(_MODE_PREFIX)
-        else None
-    )
+    if not text.startswith(_MODE_PREFIX):
+        return None
+    return m.MismatchMode(mode=text.removeprefix(_MODE_PREFIX))
 
 
 # -- region errors -------------------------------------------------------------------------------
@@ -527,14 +525,10 @@ def _method(
     reply_fields: Sequence[Field] = (),
 ) -> Method:
     descriptor = _SERVICE.methods_by_name[name]
-    reply, request, response = (
-        m.REPLY[kind],
-        *map(class_of, (descriptor.input_type, descriptor.output_type)),
-    )
+    reply = m.REPLY[kind]
+    request, response = class_of(descriptor.input_type), class_of(descriptor.output_type)
     wire_fields = descriptor.input_type.fields_by_name
-    common = [
-        field for field_name, field in _COMMON_FIELDS.items() if field_name in wire_fields
-    ]
+    common = [field for key, field in _COMMON_FIELDS.items() if key in wire_fields]
     return Method(
         f"/{_SERVICE.full_name}/{name}",
         Codec(kind, request, *common, *request_fields),

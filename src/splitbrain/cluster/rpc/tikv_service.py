@@ -112,13 +112,13 @@ class BatchService:
         try:
             async for frame in frames:
                 if len(frame.requests) != len(frame.request_ids):
-                    calls.fail("as many request_ids as requests are needed")
+                    calls.error = "as many request_ids as requests are needed"
                     return
                 for request_id, element in zip(frame.request_ids, frame.requests, strict=True):
                     name = element.WhichOneof("cmd") or ""
                     wire = getattr(element, name) if name else None
                     if name in self._methods and (error := self._cluster_error(wire)):
-                        calls.fail(error)
+                        calls.error = error
                         return
                     await calls.wait_for_room()
                     calls.start(request_id, self._respond(name, wire))
@@ -150,6 +150,7 @@ class _Calls:
     def __init__(self) -> None:
         self.replies: deque[tuple[int, tuple[str, Any]]] = deque()
         self.error = ""
+        """Once it is set, the stream ends with this error."""
         self._expects_requests = True
         self._tasks: dict[asyncio.Task[Any], int] = {}
         self._wake = asyncio.Event()
@@ -175,10 +176,6 @@ class _Calls:
         if request_id is not None and not task.cancelled():
             self.replies.append((request_id, task.result()))
         self._wake.set()
-
-    def fail(self, error: str) -> None:
-        """Let the stream end with this error."""
-        self.error = error
 
     def end_requests(self) -> None:
         """The client will send no more requests."""
@@ -225,7 +222,6 @@ class TikvService:
     """The gRPC handlers of one store.
 
     Args:
-        names: the stores and their ids.
         cluster_id: requests for another cluster are refused.
         serves: types of the requests that the node accepts; all other methods are UNIMPLEMENTED.
         warn: (kind, text) for the node's log; see ``rate_limited_log``.
@@ -280,9 +276,8 @@ class TikvService:
         return method.reply.to_wire(await self._call_node(request), self._names)
 
     def _unary(self, method: Method) -> Any:
-        has_error_field = {"error", "errors"} & set(
-            method.reply.message_class.DESCRIPTOR.fields_by_name
-        )
+        reply_fields = method.reply.message_class.DESCRIPTOR.fields_by_name
+        has_error_field = "error" in reply_fields or "errors" in reply_fields
 
         async def handle(wire: Any, context: Any) -> Any:
             if error := self.cluster_error(wire):

@@ -81,7 +81,6 @@ class Frame(msgspec.Struct, frozen=True, array_like=True, gc=False):
     Attributes:
         number: counts the messages to this peer since the sender's process started.
         sent_ns: time of sending, on the monotonic clock of the sender's machine.
-        message: the message itself.
     """
 
     number: int
@@ -102,7 +101,6 @@ class PeerTransport:
     """Implements :class:`splitbrain.env.Transport` and :class:`splitbrain.env.control.Links`.
 
     Args:
-        node: this node's name.
         addresses: other node -> the address where this one reaches it, perhaps a proxy's.
         receive: passes each message to the node.
     """
@@ -237,9 +235,8 @@ class _Received:
     __slots__ = ("frames", "incarnation", "last_number", "lateness_ns", "reordered")
 
     def __init__(self) -> None:
-        self.frames = self.reordered = self.lateness_ns = self.last_number = (
-            self.incarnation
-        ) = 0
+        self.frames = self.reordered = self.lateness_ns = 0
+        self.last_number = self.incarnation = 0
 
     def on_incarnation(self, incarnation: int) -> None:
         """After a restart, a peer numbers its messages from 1 again."""

@@ -50,12 +50,6 @@ def _decimal(number: Any) -> Decimal:
     return result
 
 
-def _decimal_result(
-    operation: Callable[[Decimal, Decimal], Decimal], left: Any, right: Any
-) -> Decimal128:
-    return Decimal128(operation(_decimal(left), _decimal(right)))
-
-
 def _calculate(
     operation: Callable[[Any, Any], Any],
     decimal_operation: Callable[[Decimal, Decimal], Decimal],
@@ -64,7 +58,7 @@ def _calculate(
 ) -> Any:
     type_name = widest_type((left, right))
     if type_name == "decimal":
-        return _decimal_result(decimal_operation, left, right)
+        return Decimal128(decimal_operation(_decimal(left), _decimal(right)))
     if type_name == "double" or operation(left, right) not in INT64:
         return operation(float(left), float(right))
     return typed_integer(operation(left, right), type_name)
@@ -78,7 +72,7 @@ multiply = functools.partial(_calculate, operator.mul, DECIMAL_CONTEXT.multiply)
 def divide(left: Any, right: Any) -> Any:
     """The quotient; the divisor must not be zero."""
     if widest_type((left, right)) == "decimal":
-        return _decimal_result(DECIMAL_CONTEXT.divide, left, right)
+        return Decimal128(DECIMAL_CONTEXT.divide(_decimal(left), _decimal(right)))
     return float(left) / float(right)
 
 

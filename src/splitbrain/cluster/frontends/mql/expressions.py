@@ -213,11 +213,11 @@ def _let(operand: Any, scope: Scope) -> _Node:
         raise bad_operand("$let", operand["vars"], "a document of variables")
     nodes = {_variable(name): _compile(each, scope) for name, each in operand["vars"].items()}
     body = _compile(operand["in"], scope.union(nodes))
-    return _Node(
-        lambda env: body.evaluate(
-            {**env, **{k: node.evaluate(env) for k, node in nodes.items()}}
-        )
-    )
+
+    def evaluate(env: Variables) -> Any:
+        return body.evaluate({**env, **{k: node.evaluate(env) for k, node in nodes.items()}})
+
+    return _Node(evaluate)
 
 
 def _loop(operator: str, body_field: str) -> _Form:

@@ -397,12 +397,12 @@ _CLASSES: Final = frozenset(rf"\{letter}" for letter in "dDwWsS")
 
 def compile_pattern(pattern: Any, letters: Any = MISSING) -> Callable[[str], bool]:
     """A function that reports whether a string contains a match."""
+    is_regex = isinstance(pattern, bson.Regex)
     if letters is MISSING:
-        is_regex = isinstance(pattern, bson.Regex)
         pattern, letters = (
             (pattern.pattern, regex_flags(pattern)) if is_regex else (pattern, "")
         )
-    elif isinstance(pattern, bson.Regex) and not pattern.flags:
+    elif is_regex and not pattern.flags:
         pattern = pattern.pattern
     if (
         type(pattern) is not str

@@ -142,11 +142,9 @@ def _push(operand: Any) -> Modifier:
         for path, descending in reversed(order):
             items.sort(key=functools.partial(_item_key, path), reverse=descending)
         items = items[count:] if count is not None and count < 0 else items[:count]
-        return (
-            items
-            if clauses["$each"] or (order and items)
-            else _unless_same_length(value, items)
-        )
+        if clauses["$each"] or (order and items):
+            return items
+        return _unless_same_length(value, items)
 
     return modify
 

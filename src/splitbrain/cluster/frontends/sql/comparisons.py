@@ -74,9 +74,8 @@ def _comparable(
     kinds = {type_.kind for type_ in types} - {"null"}
     if kinds == {"integer"}:
         return operands, _sign
-    return [_readings(operand, settings) for operand in operands], _numeric_order(
-        types, is_range=is_range
-    )
+    readings = [_readings(operand, settings) for operand in operands]
+    return readings, _numeric_order(types, is_range=is_range)
 
 
 class _Readings(NamedTuple):

@@ -105,10 +105,8 @@ def _connective(node: exp.Expr, scope: Scope) -> Expression:
 def _is(node: exp.Expr, scope: Scope) -> Expression:
     operand, expected = compiled(node.this, scope), None
     if isinstance(node.expression, exp.Boolean):
-        operand, expected = (
-            comparisons.truth(operand, scope.settings),
-            int(node.expression.this),
-        )
+        operand = comparisons.truth(operand, scope.settings)
+        expected = int(node.expression.this)
     return derived(INTEGER, lambda row: int(operand.evaluate(row) == expected), operand)
 
 

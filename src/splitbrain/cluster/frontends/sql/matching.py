@@ -198,11 +198,10 @@ def _terminal(accepts: Callable[[Token], bool]) -> _Matcher:
     def matcher(state: _State, index: int) -> int:
         if index == len(state.tokens) or not accepts(token := state.tokens[index]):
             return -1
-        state.output.append(
-            "`{}`".format(token.value.replace("`", "``"))
-            if token.kind == "name"
-            else f":v{index}"
-        )
+        if token.kind == "name":
+            state.output.append("`{}`".format(token.value.replace("`", "``")))
+        else:
+            state.output.append(f":v{index}")
         state.furthest = max(state.furthest, index + 1)
         return index + 1
 

@@ -149,11 +149,8 @@ class Query:
 
     def _aggregate(self, node: exp.Expr) -> Expression:
         """An aggregate function, as a column of the single row of totals."""
-        operand = (
-            constant(INTEGER, 1)
-            if isinstance(node.this, exp.Star)
-            else compiled(node.this, self._scope)
-        )
+        is_star = isinstance(node.this, exp.Star)
+        operand = constant(INTEGER, 1) if is_star else compiled(node.this, self._scope)
         function: Callable[[list[Any]], Any]
         if isinstance(node, exp.Count):
             type_, function = INTEGER, len
@@ -207,11 +204,8 @@ class Query:
         unsigned = node
         while isinstance(unsigned, exp.Neg):
             unsigned = unsigned.this.unnest()
-        kind = (
-            self._scope.context.token(unsigned).kind
-            if isinstance(unsigned, exp.Placeholder)
-            else ""
-        )
+        is_placeholder = isinstance(unsigned, exp.Placeholder)
+        kind = self._scope.context.token(unsigned).kind if is_placeholder else ""
         if kind in ("number", "parameter") or isinstance(unsigned, exp.Boolean):
             raise unsupported("ORDER BY with a number or a parameter", "name the column")
         aliases = {
@@ -305,9 +299,8 @@ def _title(node: exp.Expr, item: Part, context: Context) -> str:
         tokens = context.statement.root.tokens
         index = bisect.bisect_left(tokens, item.tokens[0].start, key=lambda token: token.start)
         start = tokens[index - 1].end if tokens[index - 1].key == "," else tokens[index].start
-        title = context.statement.sql[
-            start : item.tokens[-1].end
-        ]  # with comments after the comma
+        # The title includes comments after the comma.
+        title = context.statement.sql[start : item.tokens[-1].end]
     title = title.lstrip(_CONTROL_CHARACTERS)[: _TITLE_BYTES_MAX + 1].replace("\0", "\\x00")
     title = "".join("?" if part > "\uffff" or not is_utf8(part) else part for part in title)
     return title.encode()[:_TITLE_BYTES_MAX].decode(errors="ignore")

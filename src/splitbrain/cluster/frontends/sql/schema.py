@@ -101,9 +101,8 @@ def columns_of(context: Context, *, database_pads: bool) -> tuple[list[str], lis
             raise unsupported(f"the engine {engine.tokens[0].value!r:.40}", "omit ENGINE")
     parts = root.all("column")
     has_text = any(_typed_column(part).kind == "text" for part in parts)
-    table_pads = (has_text or not _is_common_encoding(root)) and pads(
-        root, inherited=database_pads
-    )
+    encoding_matters = has_text or not _is_common_encoding(root)
+    table_pads = encoding_matters and pads(root, inherited=database_pads)
     for part in (root, *parts):
         if len(part.text("comment")) > _COMMENT_CHARACTERS_MAX:
             raise unsupported(f"a comment of more than {_COMMENT_CHARACTERS_MAX} characters")
@@ -185,9 +184,8 @@ def _typed_column(part: Part) -> Column:
         )
     is_text = type_name.endswith(("char", "text"))
     is_blob = type_name.endswith(("text", "blob"))
-    if length is not None and length > _LENGTHS_MAX.get(
-        type_name, 2**30 - 1 if is_blob else 255
-    ):
+    length_max = _LENGTHS_MAX.get(type_name, 2**30 - 1 if is_blob else 255)
+    if length is not None and length > length_max:
         raise unsupported(
             f"the type {type_name}({length})", "use a smaller length, TEXT or BLOB"
         )
@@ -199,9 +197,8 @@ def _typed_column(part: Part) -> Column:
         return Column(name=name, kind="integer", sql_type=sql_type, between=between)
     if is_blob and length:
         size = length * (4 if is_text else 1)
-        type_name = (
-            next(prefix for prefix in BLOB_BYTES if size <= BLOB_BYTES[prefix]) + type_name
-        )
+        prefix = next(prefix for prefix in BLOB_BYTES if size <= BLOB_BYTES[prefix])
+        type_name = prefix + type_name
     length = 0 if is_blob else 1 if length is None else length
     return Column(
         name=name,

@@ -58,7 +58,6 @@ class Statement(msgspec.Struct, frozen=True, kw_only=True):
     """A statement of the supported syntax.
 
     Attributes:
-        sql: its text.
         root: the whole statement; the label is its kind.
         tree: of a SELECT, INSERT, UPDATE or DELETE.
         parameters: the indices of the tokens that are question marks.

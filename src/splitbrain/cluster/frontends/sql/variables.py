@@ -32,11 +32,7 @@ _ALIASES: Final = {
     "tx_isolation": "transaction_isolation",
     "tx_read_only": "transaction_read_only",
 }
-_CHARSETS: Final = {
-    "utf8mb4": "\U0010ffff",
-    "utf8mb3": "\uffff",
-    "ascii": "\x7f",
-}
+_CHARSETS: Final = {"utf8mb4": "\U0010ffff", "utf8mb3": "\uffff", "ascii": "\x7f"}
 """The greatest character of each character set.  Statements and results with others are rejected."""
 _COLLATIONS: Final[Mapping[str, Collation]] = {
     "nopad_bin": "nopad",
@@ -226,10 +222,7 @@ class Variables(msgspec.Struct, frozen=True):
         """The value of ``@@name`` or ``@@scope.name``."""
         scope, _, name = reference.rpartition(".")
         name = canonical_name(name)
-        is_session = scope in ("session", "local") and name in (
-            *_SESSION_VARIABLES,
-            *_FIXED_SESSION_VARIABLES,
-        )
+        is_session = scope in ("session", "local") and name not in _SERVER_VARIABLES
         if scope not in ("", "global") and not is_session:
             raise unsupported(f"@@{reference}", f"write @@{name}")
         value = _DEFAULTS[name] if scope == "global" else self[name]
