@@ -19,8 +19,6 @@ import pytest
 
 from splitbrain.errors import SplitbrainError
 
-pytest_plugins = ["tests.strict_ci"]
-
 # The duration of an example depends on the machine's load more than on the code.
 _NO_DEADLINE = hypothesis.settings(
     deadline=None, suppress_health_check=[hypothesis.HealthCheck.too_slow]

@@ -1,10 +1,10 @@
-"""A pytest plugin with the rules of CI.  ``.ci/run`` turns them on with ``--ci FILE``.
+"""A pytest plugin with the rules of CI.  ``.ci/run`` loads it with ``-p tests.strict_ci``.
 
 CI installs everything that the tests need, so a test that skips for missing software fails.  The
 reason of such a skip must contain the word "install", as in "apt install etcd-server".
 
 Tests that start real processes can lose a race on a busy machine.  If only such tests failed,
-their IDs are written to the file.  Any other failure is a defect and is not retried.
+``--retry-list FILE`` writes their IDs to that file.  Any other failure is a defect and is not retried.
 """
 
 from __future__ import annotations
@@ -22,15 +22,15 @@ _failures: list[pytest.TestReport | pytest.CollectReport] = []
 
 def pytest_addoption(parser):
     parser.addoption(
-        "--ci",
+        "--retry-list",
         type=Path,
         metavar="FILE",
-        help="fail tests that skip for missing software; list in FILE the failures to retry",
+        help="list the failed tests in FILE if all of them start real processes",
     )
 
 
-def _reject_missing_software(report, config):
-    if config.option.ci and report.skipped and not hasattr(report, "wasxfail"):
+def _reject_missing_software(report):
+    if report.skipped and not hasattr(report, "wasxfail"):
         _, _, reason = report.longrepr
         if "install" in reason.lower():
             report.outcome = "failed"
@@ -39,8 +39,8 @@ def _reject_missing_software(report, config):
 
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)
-def pytest_make_collect_report(collector):
-    return _reject_missing_software((yield), collector.config)
+def pytest_make_collect_report():
+    return _reject_missing_software((yield))
 
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)
@@ -48,7 +48,7 @@ def pytest_runtest_makereport(item):
     report = yield
     markers = {marker.name for marker in item.iter_markers()}
     report.may_retry = report.failed and bool(markers & PROCESS_MARKERS)
-    return _reject_missing_software(report, item.config)
+    return _reject_missing_software(report)
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -69,7 +69,7 @@ pytest_collectreport = pytest_runtest_logreport
 
 
 def pytest_sessionfinish(session, exitstatus):
-    path = session.config.option.ci
+    path = session.config.option.retry_list
     is_worker = hasattr(session.config, "workerinput")
     if path is None or is_worker or exitstatus != pytest.ExitCode.TESTS_FAILED:
         return

@@ -47,7 +47,7 @@ def test_only_failures_of_real_processes_are_retried(tmp_path, sources, passes, 
     retry_list.touch()
     plugins = ["-p", "xdist.plugin", "-p", "tests.strict_ci", "-Werror", "-omarkers=processes"]
     completed = subprocess.run(
-        [sys.executable, "-m", "pytest", *plugins, "-n1", f"--ci={retry_list}"],
+        [sys.executable, "-m", "pytest", *plugins, "-n1", f"--retry-list={retry_list}"],
         cwd=tmp_path,
         env={
             **os.environ,

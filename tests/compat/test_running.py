@@ -1,6 +1,8 @@
 """The released functions and classes for running a test."""
 
 from splitbrain.catalog import builtin, resolve
+from splitbrain.checkers.budget import Budget
+from splitbrain.commands.memory_run import MemoryRun, run_in_memory
 from splitbrain.commands.run import Finished, run_spec
 from splitbrain.commands.trial import TrialResult, run_trial
 from splitbrain.contracts.spec import TestSpec
@@ -23,6 +25,13 @@ def test_run_spec_returns_finished(tmp_path):
     trial = TrialResult(finished, command="again")
     assert (trial.seed, trial.command, trial.looked) == (1, "again", False)
     assert (trial.valid, trial.looked) == (True, True)
+
+
+def test_run_in_memory_returns_a_memory_run():
+    run = run_in_memory(SPEC, builtin())
+    assert isinstance(run, MemoryRun)
+    assert (run.result.verdict, run.kinds, bool(run.places)) == ("valid", (), True)
+    assert run_in_memory(SPEC, builtin(), Budget(seconds=0)).result.verdict == "unknown"
 
 
 def test_run_trial_returns_a_trial_result(tmp_path):

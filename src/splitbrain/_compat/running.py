@@ -10,14 +10,18 @@ from typing import Any
 
 import msgspec
 
+from splitbrain.checkers.budget import Budget
+from splitbrain.checkers.verdict import Result
 from splitbrain.contracts.spec import ScheduledFault, TestSpec
 from splitbrain.contracts.test import Recorder, Test
 from splitbrain.contracts.testbed import RunInfo
 from splitbrain.env.signals import Signals
 from splitbrain.harness.driver import Progress, drive
+from splitbrain.history.history import History
 from splitbrain.history.op import Op
 from splitbrain.runner import run as runs
-from splitbrain.runner.catalog import Catalog
+from splitbrain.runner.catalog import Catalog, parts_of
+from splitbrain.runner.judge import judge_run
 from splitbrain.runner.result import RunResult, WatchedResult
 
 
@@ -40,6 +44,31 @@ def run_spec(
         on_directory=on_directory,
         find_triggers=find_triggers,
     )
+
+
+class MemoryRun(msgspec.Struct, frozen=True, kw_only=True):
+    """The fields of a ``RunResult`` that ``run_in_memory`` returned."""
+
+    spec: TestSpec
+    history: History
+    result: Result
+    faults: tuple[ScheduledFault, ...]
+    events: tuple[Mapping[str, Any], ...]
+    seconds: float
+    places: Mapping[str, int]
+    digest: str
+
+    @property
+    def kinds(self) -> tuple[str, ...]:
+        return tuple(dict.fromkeys(anomaly.kind for anomaly in self.result.evidence))
+
+
+def run_in_memory(spec: TestSpec, catalog: Catalog, budget: Budget | None = None) -> MemoryRun:
+    run = runs.run(spec, catalog, store=None)
+    fields = {name: getattr(run, name) for name in MemoryRun.__struct_fields__}
+    if budget is not None:
+        fields["result"] = judge_run(parts_of(run.spec, catalog), run.history, budget)
+    return MemoryRun(**fields)
 
 
 class TrialResult(ABC):  # noqa: B024 - abstract only so that the plugin's results are instances
