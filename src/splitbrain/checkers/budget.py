@@ -8,9 +8,11 @@ True
 
 from __future__ import annotations
 
+import gc
 import resource
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Final, TypeVar
 
@@ -133,3 +135,23 @@ def try_in_rounds(
                 next_tasks.append(task)
         unfinished_tasks, last_slice_s = next_tasks, slice_s
     return unfinished_tasks
+
+
+_RARE_THRESHOLD: Final = (100_000, 50, 50)
+
+
+@contextmanager
+def rare_garbage_collection() -> Iterator[None]:
+    """Run the garbage collector less often: it took a fifth of a long check.
+
+    Histories and searches hold millions of objects, and hardly ever a cycle.
+    """
+    old_threshold = gc.get_threshold()
+    if old_threshold == _RARE_THRESHOLD:  # another thread has set it, and restores it
+        yield
+        return
+    gc.set_threshold(*_RARE_THRESHOLD)
+    try:
+        yield
+    finally:
+        gc.set_threshold(*old_threshold)

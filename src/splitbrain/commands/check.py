@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, get_args
 import click
 import msgspec
 
+from splitbrain.checkers.budget import rare_garbage_collection
 from splitbrain.checkers.verdict import VALID
 from splitbrain.commands.flags import JSON, LOAD, POSITIVE, NumberRange
 from splitbrain.commands.output import (
@@ -145,6 +146,7 @@ TALLY_ABOVE = 10
 )
 @LOAD
 @JSON
+@rare_garbage_collection()  # also while the checkers are imported
 def command(
     paths: tuple[Path, ...],
     as_json: bool,

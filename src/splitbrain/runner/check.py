@@ -18,7 +18,7 @@ from typing import Any, Final, TypeVar
 
 import msgspec
 
-from splitbrain.checkers.budget import Budget, BudgetExhausted
+from splitbrain.checkers.budget import Budget, BudgetExhausted, rare_garbage_collection
 from splitbrain.checkers.file_models.base import FileModel
 from splitbrain.checkers.isolation.appends import NoTransactions
 from splitbrain.checkers.isolation.levels import level_of, strongest, weaker
@@ -54,7 +54,7 @@ from splitbrain.runner import catalog as catalogs
 from splitbrain.runner.ambiguity import TRANSACTIONS, Judgement, judge_recorded, make_judge
 from splitbrain.runner.catalog import Catalog, Parts, parts_of
 from splitbrain.runner.check_options import CheckOptions, parse_arguments
-from splitbrain.runner.judge import enforced, judge_run, over_budget, rare_garbage_collection
+from splitbrain.runner.judge import enforced, judge_run, over_budget
 
 T = TypeVar("T")
 

@@ -10,7 +10,6 @@ Modules that only runs need are imported inside functions, so that the check of 
 
 from __future__ import annotations
 
-import gc
 import inspect
 import itertools
 import signal
@@ -309,7 +308,6 @@ def over_budget(spent: BudgetExhausted) -> Result:
 
 # --- limits for code that does not check its budget ---------------------------------------------
 
-_RARE_THRESHOLD: Final = (100_000, 50, 50)
 _TICK_S: Final = 0.05
 _NEXT_GRACE_S: Final = 0.5
 """Once one checker was stopped, the next one may run this long before it is stopped, too."""
@@ -350,23 +348,6 @@ def _import_depth(frame: FrameType | None) -> int:
 def _tick(_number: int, frame: FrameType | None) -> None:
     if _watched and _import_depth(frame) <= _watched[-1].import_depth:
         _watched[-1].check()
-
-
-@contextmanager
-def rare_garbage_collection() -> Iterator[None]:
-    """Run the garbage collector less often: it took a fifth of a long check.
-
-    Histories and searches hold millions of objects, and hardly ever a cycle.
-    """
-    old_threshold = gc.get_threshold()
-    if old_threshold == _RARE_THRESHOLD:  # another thread has set it, and restores it
-        yield
-        return
-    gc.set_threshold(*_RARE_THRESHOLD)
-    try:
-        yield
-    finally:
-        gc.set_threshold(*old_threshold)
 
 
 @contextmanager

@@ -21,6 +21,7 @@ from pathlib import Path
 import msgspec
 
 from splitbrain.checkers.bands import fault_bands, overlap, phase_marks
+from splitbrain.checkers.budget import rare_garbage_collection
 from splitbrain.checkers.verdict import INVALID, Result
 from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.contracts.spec import TestSpec
@@ -50,7 +51,7 @@ from splitbrain.results.runs import (
 from splitbrain.results.stored_result import complete_result, with_tried_faults
 from splitbrain.results.verdict_text import verdict_sentence
 from splitbrain.runner.catalog import Catalog, Parts
-from splitbrain.runner.judge import judge_run, rare_garbage_collection
+from splitbrain.runner.judge import judge_run
 from splitbrain.runner.marks import marks_of
 from splitbrain.runner.report import cause_of, write_run_report
 from splitbrain.runner.resolve import resolve
