@@ -7,6 +7,7 @@ import pytest
 from splitbrain.cluster import messages as m
 from splitbrain.cluster.messages import txn
 from splitbrain.cluster.messages.key_errors import Locked
+from splitbrain.cluster.messages.region import ReplicaRead
 from splitbrain.cluster.mvcc.service import Mvcc
 from splitbrain.cluster.store.store import Store
 
@@ -61,7 +62,7 @@ def test_a_follower_reads_with_the_leaders_permission(world):
     write(world, b"k", b"1", 10, 20)
     follower = next(name for name in world.nodes if name != leader)
     store, peer = world.stores[leader], world.stores[leader].peers[1]
-    follower_read = m.Context(replica_read=m.context.ReplicaRead.FOLLOWER)
+    follower_read = m.Context(replica_read=ReplicaRead.FOLLOWER)
     assert world.call(follower, txn.Get(b"k", 77, follower_read)).value == b"1"
     assert store.memory.max_ts == 77
     # A lock that is only in the leader's memory blocks the read.
@@ -76,7 +77,7 @@ def test_a_follower_reads_with_the_leaders_permission(world):
     world.isolate(follower)
     reply = world.call(follower, txn.Get(b"k", 95, follower_read))
     assert isinstance(reply.region_error, m.ReadIndexNotReady)
-    stale_read = m.Context(replica_read=m.context.ReplicaRead.STALE)
+    stale_read = m.Context(replica_read=ReplicaRead.STALE)
     error = world.call(follower, txn.Get(b"k", 5, stale_read)).region_error
     assert error == m.DataIsNotReady(1, world.nodes.index(follower) + 1)
 
@@ -85,7 +86,7 @@ def test_a_permission_from_before_a_restart_is_ignored(world):
     """Its index does not cover writes that were acknowledged since."""
     leader = world.leader()
     follower = next(name for name in world.nodes if name != leader)
-    follower_read = m.Context(replica_read=m.context.ReplicaRead.FOLLOWER)
+    follower_read = m.Context(replica_read=ReplicaRead.FOLLOWER)
     world.must_hold = lambda node, message: isinstance(message, m.ReadGrant)
     world.ask(follower, txn.Get(b"k", 77, follower_read))
     world.run_ms(50)
