@@ -1,7 +1,8 @@
-"""Keeps the names of earlier releases working.  splitbrain itself never imports this package.
+"""Keeps the names of earlier releases working.  This package is loaded only on demand.
 
-``splitbrain/__init__.py`` loads it when a program requests a module or an attribute that does not
-exist.  Four tables, with module names relative to ``splitbrain``, decide the result:
+Current code loads an adapter from here when a plugin uses an old form of fault or an old attribute of
+``TestSpec``.  ``splitbrain/__init__.py`` loads it when a program requests a module or an attribute that
+does not exist.  Four tables, with module names relative to ``splitbrain``, decide the result:
 
     exports.txt   MODULE NAME...                 what the module's ``__all__`` listed
     modules.txt   MODULE MODULE                  the module that has most of its names now
