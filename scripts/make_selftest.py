@@ -9,7 +9,7 @@ from pathlib import Path
 
 from splitbrain.campaigns.hunt.records import Records
 from splitbrain.campaigns.hunt.selftest import trial_of
-from splitbrain.contracts.settings import duration_words
+from splitbrain.contracts.settings import duration_text
 from splitbrain.results.hunts import Trial
 from splitbrain.results.text import plural
 
@@ -33,7 +33,7 @@ def table(trials: Iterable[Trial]) -> str:
                         plural(small.operations, "operation"),
                     )
                 )
-        rows.append((f"`{trial.bug}`", duration_words(trial.processor_s), cause, size))
+        rows.append((f"`{trial.bug}`", duration_text(trial.processor_s), cause, size))
     columns = 4 if any(size for *_, size in rows[2:]) else 3
     return "".join(f"| {' | '.join(row[:columns])} |\n" for row in rows)
 

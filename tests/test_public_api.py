@@ -26,7 +26,7 @@ PUBLIC = {
     "splitbrain": """
         ANY Agreement Anomaly Budget CannotError Checker Definite Dialect EndpointSystem Fault
         FaultInjector Harm HarnessError History Injection KvClient Limit LinearizableChecker Op
-        Options Place Program ProgramSystem Proof RequestError Result RunResult SequentialObject
+        Options CoveragePoint Program ProgramSystem Proof RequestError Result RunResult SequentialObject
         Shape SqlSystem Stream System Taken TestSpec Undecodable Undetermined Unsupported
         Versioned Workload __version__ bundled check fault kv_ops option outcome run stand_in
     """,

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from splitbrain.contracts.system import System
     from splitbrain.contracts.testbed import Program
     from splitbrain.contracts.workload import Taken, Workload
-    from splitbrain.env.places import Agreement, Place
+    from splitbrain.env.coverage import Agreement, CoveragePoint
     from splitbrain.env.random import Stream
     from splitbrain.errors import (
         CannotError,
@@ -61,6 +61,7 @@ __all__ = [
     "Budget",
     "CannotError",
     "Checker",
+    "CoveragePoint",
     "Definite",
     "Dialect",
     "EndpointSystem",
@@ -75,7 +76,6 @@ __all__ = [
     "LinearizableChecker",
     "Op",
     "Options",
-    "Place",
     "Program",
     "ProgramSystem",
     "Proof",
@@ -107,7 +107,7 @@ __all__ = [
 
 _HOMES = {
     "ANY": "splitbrain.checkers.linearizable.sequential_object",
-    "Agreement": "splitbrain.env.places",
+    "Agreement": "splitbrain.env.coverage",
     "Anomaly": "splitbrain.checkers.verdict",
     "Budget": "splitbrain.checkers.budget",
     "CannotError": "splitbrain.errors",
@@ -126,7 +126,7 @@ _HOMES = {
     "LinearizableChecker": "splitbrain.checkers.linearizable.checker",
     "Op": "splitbrain.history.op",
     "Options": "splitbrain.contracts.option",
-    "Place": "splitbrain.env.places",
+    "CoveragePoint": "splitbrain.env.coverage",
     "Program": "splitbrain.contracts.testbed",
     "ProgramSystem": "splitbrain.systems.program",
     "Proof": "splitbrain.contracts.fault",
@@ -157,7 +157,7 @@ _HOMES = {
 
 
 def __getattr__(name: str) -> Any:
-    if name not in _HOMES:
+    if name not in _HOMES:  # ``_Module`` then searches the old names
         raise AttributeError(f"module 'splitbrain' has no attribute {name!r}")
     return getattr(__import__(_HOMES[name], fromlist=[name]), name)
 

@@ -27,10 +27,10 @@ def main() -> NoReturn:
 
 def _print_error(error: BaseException) -> None:
     try:
-        from splitbrain.errors import tell_unforeseen
+        from splitbrain.errors import report_unexpected
 
         is_interrupt = isinstance(error, KeyboardInterrupt)
-        message = "interrupted" if is_interrupt else tell_unforeseen(error)
+        message = "interrupted" if is_interrupt else report_unexpected(error)
         sys.stderr.write(f"splitbrain: {message}\n")
         sys.stderr.flush()
     except BaseException:  # noqa: BLE001, S110 - out of memory or stderr closed: the exit code remains

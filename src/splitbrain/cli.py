@@ -63,7 +63,7 @@ class Group(click.Group):
     ) -> Any:
         """Run the command line and end with its exit code.
 
-        Only ``leave`` chooses that code: ``sys.exit`` in a plugin is an error, not a verdict.
+        Only ``exit_with`` chooses that code: ``sys.exit`` in a plugin is an error, not a verdict.
         """
         run: Callable[[], Any] = partial(
             super().main, args, prog_name, complete_var, standalone_mode=False, **extra

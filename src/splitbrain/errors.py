@@ -22,7 +22,7 @@
 
 The message of a ``SplitbrainError`` is one line that states what is wrong, where, and how to correct
 it.  The command line prints it unchanged and exits with ``exit_code``.  Any other exception that ends a
-command is described by ``tell_unforeseen``, and the exit code is 4.
+command is described by ``report_unexpected``, and the exit code is 4.
 
 This module imports only the standard library, because it also has to report a broken installation.
 """
@@ -288,13 +288,13 @@ _DB_API_MISTAKES = frozenset({"ProgrammingError", "DataError", "NotSupportedErro
 _MISTAKE_LENGTH_MAX = 400
 
 
-def whose(thing: object) -> str:
+def describe_origin(thing: object) -> str:
     """The name of an object's class (or of a function), with file and line if it is not splitbrain's.
 
     For a wrapper of splitbrain, which has the wrapped object as ``inner``, the innermost object counts.
 
     >>> from splitbrain.history.op import Op
-    >>> whose(Op(process=0, type="invoke", f="read"))
+    >>> describe_origin(Op(process=0, type="invoke", f="read"))
     'Op'
     """
     import inspect
@@ -398,7 +398,7 @@ TRACEBACK = "SPLITBRAIN_TRACEBACK"
 _LOG_BYTES = 1 << 20
 
 
-def tell_unforeseen(error: BaseException) -> str:
+def report_unexpected(error: BaseException) -> str:
     """Save the traceback of an unexpected exception, and describe the exception in one line."""
     frames = traceback.extract_tb(error.__traceback__)
     location = f" at {frames[-1].filename}:{frames[-1].lineno}" if frames else ""

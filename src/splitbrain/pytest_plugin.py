@@ -201,7 +201,7 @@ class Runner:
 
     def run(self, words: Mapping[str, Any]) -> WatchedResult:
         __tracebackhide__ = True
-        from splitbrain.errors import SplitbrainError, Unsupported, tell_unforeseen
+        from splitbrain.errors import SplitbrainError, Unsupported, report_unexpected
         from splitbrain.runner.request import run_trial
         from splitbrain.runner.run import Abandoned
 
@@ -214,7 +214,7 @@ class Runner:
         except SplitbrainError as error:
             problem = error
         except (Exception, SystemExit) as error:  # noqa: BLE001 - not a verdict, not the test's error
-            pytest.fail(f"splitbrain: {tell_unforeseen(error)}", pytrace=False)
+            pytest.fail(f"splitbrain: {report_unexpected(error)}", pytrace=False)
         else:
             self._results.append(result)
             self._item.user_properties += [

@@ -22,7 +22,7 @@ from splitbrain.contracts.workload import TxnOptions
 from splitbrain.errors import Definite, Undetermined, Unsupported
 from splitbrain.results.runs import read_run
 from splitbrain.runner.catalog import builtin, parts_of
-from splitbrain.runner.judge import judge_run
+from splitbrain.runner.evaluation import evaluate_run
 from splitbrain.systems.postgres import launch
 from splitbrain.systems.postgres.system import find_binaries
 from splitbrain.systems.sql.session import KvSession, TxnSession
@@ -288,7 +288,7 @@ def test_transactions_are_judged_by_what_their_level_promises(tool: Any) -> None
     assert {kind[:7] for kind in snapshot["stats"]["kinds"]} == {"G2-item"}
     run = read_run(tool.run_directory())
     spec = msgspec.structs.replace(run.spec, level="serializable")
-    strict_result = judge_run(parts_of(spec, builtin()), run.history)
+    strict_result = evaluate_run(parts_of(spec, builtin()), run.history)
     assert strict_result.verdict == "invalid"
     assert strict_result.evidence[0].kind == "G2-item"
 

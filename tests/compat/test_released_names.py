@@ -188,10 +188,10 @@ def test_pickles_that_name_old_classes_load() -> None:
     program = f"""
 import pickle
 keep, finding = pickle.loads({keep!r}), pickle.loads({finding!r})
-from splitbrain.results.anomalies import Finding
+from splitbrain.results.anomalies import ReportedAnomaly
 from splitbrain.results.prune import Retention
 assert keep == Retention(runs=3)
-assert type(finding) is Finding and finding == ("linear", None)
+assert type(finding) is ReportedAnomaly and finding == ("linear", None)
 """
     python("-c", program)
     old_module = import_module("splitbrain.results.evidence")

@@ -15,7 +15,7 @@ from splitbrain.cluster.store import invariants as stores
 from splitbrain.cluster.store.reads import SafeTimestamps
 from splitbrain.cluster.store.store import Store
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.env.places import (
+from splitbrain.env.coverage import (
     Agreement,
     Condition,
     Frontier,

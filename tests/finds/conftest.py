@@ -20,10 +20,10 @@ import pytest
 from splitbrain.checkers.verdict import Result
 from splitbrain.contracts.spec import ScheduledFault, TestSpec
 from splitbrain.contracts.system import Bug
-from splitbrain.env.places import Visits
+from splitbrain.env.coverage import Visits
 from splitbrain.history.history import History
 from splitbrain.runner import catalog as catalogs
-from splitbrain.runner.judge import judge_run
+from splitbrain.runner.evaluation import evaluate_run
 from splitbrain.runner.resolve import resolve
 from splitbrain.systems.minitikv.bugs import BUGS, SCHEDULES
 from tests.runs import record_run
@@ -57,7 +57,7 @@ class FindingRun(msgspec.Struct, frozen=True, kw_only=True):
     def rejudge(self, **options: Any) -> FindingRun:
         """The same history, judged with other options."""
         spec = msgspec.structs.replace(self.spec, options={**self.spec.options, **options})
-        result = judge_run(catalogs.parts_of(spec, CATALOG), self.history)
+        result = evaluate_run(catalogs.parts_of(spec, CATALOG), self.history)
         return msgspec.structs.replace(self, spec=spec, result=result)
 
 
@@ -105,7 +105,7 @@ def run_spec(spec: TestSpec, bug: str) -> FindingRun:
     """Run ``spec`` without files, and judge it."""
     test = resolve(spec, CATALOG)
     history = record_run(test).history()
-    result = judge_run(catalogs.parts_of(test.spec, CATALOG), history)
+    result = evaluate_run(catalogs.parts_of(test.spec, CATALOG), history)
     probes: Any = next((op.value for op in history if op.f == "probes"), {})
     return FindingRun(
         spec=test.spec, history=history, result=result, probe=int(probes.get(bug, 0))

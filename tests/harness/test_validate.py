@@ -8,7 +8,7 @@ import msgspec
 import pytest
 
 from splitbrain.contracts.generator import Emit
-from splitbrain.errors import HarnessError, whose
+from splitbrain.errors import HarnessError, describe_origin
 from splitbrain.harness.generator import clients, invocations, lift, map, stagger  # noqa: A004
 from splitbrain.harness.validate import (
     check_awaitable,
@@ -242,5 +242,5 @@ def test_a_sound_nemesis_passes():
 
 
 def test_ours_are_named_without_a_file():
-    assert whose(READ) == "Op"
-    assert whose(ClientWorker) == "ClientWorker"
+    assert describe_origin(READ) == "Op"
+    assert describe_origin(ClientWorker) == "ClientWorker"

@@ -18,7 +18,7 @@ from splitbrain.checkers.verdict import Result
 from splitbrain.contracts.fault import Fault, Injection
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import RunningSystem
-from splitbrain.contracts.test import Nemesis, World
+from splitbrain.contracts.test import Nemesis, RunContext
 from splitbrain.contracts.testbed import RunInfo, Substrate, Testbed
 from splitbrain.env.random import Random, Stream
 from splitbrain.harness.context import NEMESIS_ONLY, Context
@@ -29,8 +29,8 @@ from splitbrain.nemesis.base import FaultContext, FaultInjector
 from splitbrain.nemesis.packages import fault_packages
 from splitbrain.results.runs import read_run
 from splitbrain.runner import catalog
+from splitbrain.runner.evaluation import evaluate_run
 from splitbrain.runner.faults import bundled_faults, faults_of, roles_and_shapes
-from splitbrain.runner.judge import judge_run
 from splitbrain.runner.resolve import resolve
 from splitbrain.substrates.local import LocalSubstrate
 from splitbrain.substrates.sim import SimSubstrate
@@ -43,7 +43,7 @@ MINITIKV = bundled_faults("minitikv")
 ALL_ROLES, ALL_SHAPES = roles_and_shapes(MINITIKV.system, ())
 
 
-def nemesis_of(world: World, plugins: Mapping[str, Any] = {}) -> Nemesis:
+def nemesis_of(world: RunContext, plugins: Mapping[str, Any] = {}) -> Nemesis:
     """A nemesis with the generic faults, those of minitikv, and these plugins."""
     return fault_packages(world, faults_of(world.spec, Minitikv(), plugins))[0].nemesis
 
@@ -103,7 +103,7 @@ class Stand:
         values: the value of each start's completion, by id.
     """
 
-    def __init__(self, testbed: Testbed, running: RunningSystem, world: World) -> None:
+    def __init__(self, testbed: Testbed, running: RunningSystem, world: RunContext) -> None:
         self.testbed, self.running, self.world = testbed, running, world
         self.nemesis = nemesis_of(world)
         self.values: dict[str, Any] = {}
@@ -208,7 +208,7 @@ def on_stand(
                 spec, testbed, random.child("system"), LoopPacer(testbed)
             )
             await running.ready()
-            world = World(
+            world = RunContext(
                 spec=spec,
                 testbed=deafen(testbed) if deaf else testbed,
                 running=running,
@@ -331,7 +331,7 @@ def run_small_cluster(
     if deaf:
         test = msgspec.structs.replace(test, substrate=DeafSubstrate(test.substrate))
     history = record_run(test, directory).history()
-    return history, judge_run(catalog.parts_of(test.spec, CATALOG), history)
+    return history, evaluate_run(catalog.parts_of(test.spec, CATALOG), history)
 
 
 MOVES = ("transfer", "split", "merge", "move-peer")

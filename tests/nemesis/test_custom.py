@@ -13,7 +13,7 @@ import pytest
 import splitbrain
 from splitbrain.checkers.bands import fault_bands
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.test import World
+from splitbrain.contracts.test import RunContext
 from splitbrain.errors import HarnessError, PluginError, UnknownName
 from splitbrain.results.runs import read_run
 from splitbrain.runner import catalog
@@ -167,15 +167,15 @@ class Marks:
         if (function, node) in self.failing:
             raise ConnectionError(f"{function} of {node}")
 
-    async def hurt(self, world: World, node: str) -> None:
+    async def hurt(self, world: RunContext, node: str) -> None:
         await self._call("hurt", node)
         self.marked_nodes.add(node)
 
-    async def mend(self, world: World, node: str) -> None:
+    async def mend(self, world: RunContext, node: str) -> None:
         await self._call("mend", node)
         self.marked_nodes.discard(node)
 
-    async def seen(self, world: World, node: str) -> bool:
+    async def seen(self, world: RunContext, node: str) -> bool:
         await self._call("seen", node)
         return node in self.marked_nodes
 

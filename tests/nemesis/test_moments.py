@@ -5,7 +5,7 @@ import asyncio
 import msgspec
 import pytest
 
-from splitbrain.checkers.bands import NO_MOMENT
+from splitbrain.checkers.bands import NO_TRIGGER
 from splitbrain.contracts.spec import ScheduledFault, TestSpec
 from splitbrain.errors import UnknownName, Unsupported
 from splitbrain.runner import catalog as catalogs
@@ -80,7 +80,7 @@ async def test_a_stop_waits_for_a_start_that_has_met_its_moment(stand):
 async def test_a_moment_that_never_comes_does_no_harm(stand):
     value = await stand.start("kill", at="raft-joint-entered", within_s=0.5)
     assert (value["targets"], value["parameters"]["struck_ns"]) == ([], None)
-    assert value["proof"][0]["masked"] == NO_MOMENT
+    assert value["proof"][0]["masked"] == NO_TRIGGER
     await stand.stop("kill")
     waiting = asyncio.create_task(stand.start("kill", at="raft-joint-entered"))
     await asyncio.sleep(0.1)

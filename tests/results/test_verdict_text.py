@@ -333,7 +333,7 @@ def test_no_kind_is_forgotten() -> None:
     kinds = set(re.findall(r"`([a-z-]+)`", " ".join(rows)))
     kinds |= {kind for kind in FORBIDS if not kind.endswith(("-process", "-realtime"))}
     kind_pattern = re.compile(
-        r"""(?:anomaly|_bad|_find|Finding)\(\s*"([\w-]+)"|[( ]kind="([\w-]+)",? exp"""
+        r"""(?:anomaly|_bad|_find|Violation|Diagnosis)\(\s*"([\w-]+)"|[( ]kind="([\w-]+)",? exp"""
     )
     for file in (ROOT / "src/splitbrain").glob("**/checkers/**/*.py"):
         kinds |= {name or quoted for name, quoted in kind_pattern.findall(file.read_text())}

@@ -13,7 +13,7 @@ from splitbrain.contracts.workload import Workload
 from splitbrain.errors import PluginError, RequestError, Unsupported
 from splitbrain.runner import catalog as catalogs
 from splitbrain.runner.draws import with_draws
-from splitbrain.runner.judge import expectation
+from splitbrain.runner.evaluation import expectation
 from splitbrain.runner.plugins import FIRST
 from splitbrain.runner.resolve import resolve
 

@@ -4,7 +4,7 @@ import hashlib
 
 import pytest
 
-from splitbrain.cluster.places import PLACES
+from splitbrain.cluster.coverage import COVERAGE_POINTS
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import Unsupported
 from splitbrain.results.runs import read_run
@@ -45,7 +45,7 @@ def test_places_are_those_of_one_run():
     first, second = (run_in_memory(spec, catalogs.builtin()).places for _ in range(2))
     assert first == second
     assert first["txn-write-conflict"]
-    assert first.keys() <= PLACES.keys()
+    assert first.keys() <= COVERAGE_POINTS.keys()
 
 
 def test_ctrl_c_is_not_hidden_by_an_error_of_the_cleanup(monkeypatch):

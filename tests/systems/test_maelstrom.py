@@ -23,7 +23,7 @@ from splitbrain.contracts.testbed import Links
 from splitbrain.env.random import Random
 from splitbrain.errors import HarnessError, NodeFailed
 from splitbrain.runner import catalog
-from splitbrain.runner.judge import judge_run
+from splitbrain.runner.evaluation import evaluate_run
 from splitbrain.runner.resolve import resolve
 from splitbrain.systems.maelstrom import Maelstrom
 from splitbrain.systems.maelstrom.services import Linearizable, services
@@ -71,7 +71,7 @@ def run(directory: Path, workload: str, program: str, **settings: Any) -> Result
     names = catalog.builtin()
     test = resolve(spec, names)
     history = record_run(test, directory).history()
-    return judge_run(catalog.parts_of(test.spec, names), history)
+    return evaluate_run(catalog.parts_of(test.spec, names), history)
 
 
 @cache

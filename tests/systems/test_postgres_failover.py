@@ -36,7 +36,7 @@ class Server:
         self.pending: list[Step] = []
 
 
-class World:
+class RunContext:
     """Servers that stream to each other where links let them, and clients that write to any."""
 
     def __init__(self, count: int, synchronous: bool, seed: int) -> None:
@@ -169,8 +169,8 @@ class World:
         return not leader.standby and streaming == len(self.servers) - 1
 
 
-def run_with_faults(count: int, seed: int, *, synchronous: bool) -> World:
-    world = World(count, synchronous, seed)
+def run_with_faults(count: int, seed: int, *, synchronous: bool) -> RunContext:
+    world = RunContext(count, synchronous, seed)
     while not world.all_stream():
         world.tick()
     for _ in range(150):

@@ -16,7 +16,7 @@ from splitbrain.errors import Definite
 from splitbrain.history.history import History
 from splitbrain.history.op import Op
 from splitbrain.runner import catalog as catalogs
-from splitbrain.runner.judge import judge_run
+from splitbrain.runner.evaluation import evaluate_run
 from tests.runs import run_in_memory
 
 SECONDS = 3.0
@@ -206,7 +206,7 @@ def test_a_history_that_ends_before_replicas_could_catch_up_is_unknown():
     assert finished.result.checkers["durability"].verdict == "invalid"
     spec = msgspec.structs.replace(finished.spec, options={"key-life": 10})
     catalog = msgspec.structs.replace(catalogs.builtin(), systems={"store": lambda: store})
-    result = judge_run(catalogs.parts_of(spec, catalog), finished.history).checkers[
+    result = evaluate_run(catalogs.parts_of(spec, catalog), finished.history).checkers[
         "durability"
     ]
     assert (result.verdict, result.reason) == ("unknown", "unread")
@@ -216,7 +216,7 @@ def test_a_run_at_a_strong_level_still_shows_its_losses_at_a_weaker_one():
     finished = run("append", Store(losing=ALL, level="strong-serializable"))
     spec = msgspec.structs.replace(finished.spec, level="serializable")
     catalog = msgspec.structs.replace(catalogs.builtin(), systems={"store": Store})
-    result = judge_run(catalogs.parts_of(spec, catalog), finished.history)
+    result = evaluate_run(catalogs.parts_of(spec, catalog), finished.history)
     assert result.checkers["durability"].verdict == "invalid"
 
 

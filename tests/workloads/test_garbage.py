@@ -16,7 +16,7 @@ from splitbrain.harness.workers import NEVER_NS, ClientWorker
 from splitbrain.history.history import History
 from splitbrain.history.op import Op
 from splitbrain.runner.catalog import builtin
-from splitbrain.runner.judge import judge_history
+from splitbrain.runner.evaluation import evaluate_history
 from splitbrain.systems.minitikv.sessions import KvSession
 from splitbrain.workloads.clients import KvClient
 from splitbrain.workloads.set import SetClient
@@ -113,6 +113,6 @@ def test_it_is_an_anomaly_under_every_model(model: str) -> None:
     error = Undecodable(b"[1, 2")
     invocation = Op(process=0, type="invoke", f="read", key=3)
     end = msgspec.structs.replace(invocation, type="fail", error=str(error), ext=error.ext)
-    result = judge_history(History([invocation, end]), builtin(), Budget(5), model=model)
+    result = evaluate_history(History([invocation, end]), builtin(), Budget(5), model=model)
     assert [(a.kind, a.key, a.ops) for a in result.anomalies] == [("garbage-read", 3, (0, 1))]
     assert "[1, 2" in result.summary

@@ -11,7 +11,7 @@ from splitbrain.errors import RequestError
 from splitbrain.history.history import History
 from splitbrain.history.op import Op
 from splitbrain.runner import catalog as catalogs
-from splitbrain.runner.judge import judge_run
+from splitbrain.runner.evaluation import evaluate_run
 from splitbrain.runner.resolve import resolve
 
 CATALOG = catalogs.builtin()
@@ -76,9 +76,9 @@ def test_clients_that_contradict_the_timestamps_are_told() -> None:
         *operation(1, read, ["r", 0, []], 5, [["get", key, [7], 0, 2]]),
     ]
     history = History(ops)
-    result = judge_run(catalogs.parts_of(resolve_spec("append"), CATALOG), history)
+    result = evaluate_run(catalogs.parts_of(resolve_spec("append"), CATALOG), history)
     assert result.verdict == "invalid"
     assert result.checkers["timestamps"].verdict == "valid"
     assert "by the timestamps of the transactions all is right" in result.summary
     parts = catalogs.parts_of(resolve_spec("append", level="strong-serializable"), CATALOG)
-    assert "by the timestamps" not in judge_run(parts, history).summary
+    assert "by the timestamps" not in evaluate_run(parts, history).summary

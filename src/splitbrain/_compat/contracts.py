@@ -9,7 +9,7 @@ from splitbrain.contracts.option import Option, milliseconds_by_node
 from splitbrain.contracts.shared_options import TestbedOptions
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.workload import Locks, Queues
-from splitbrain.env.places import Place
+from splitbrain.env.coverage import CoveragePoint
 
 OpenLocks = Callable[[str], Awaitable[Locks]]
 OpenQueues = Callable[[str], Awaitable[Queues]]
@@ -25,7 +25,9 @@ def values_of(declared: Mapping[str, Option], given: Mapping[str, Any]) -> dict[
     return {name: option.default for name, option in declared.items()} | dict(given)
 
 
-def unreached(places: Mapping[str, Place], reached: Collection[str]) -> Sequence[Place]:
+def unreached(
+    places: Mapping[str, CoveragePoint], reached: Collection[str]
+) -> Sequence[CoveragePoint]:
     """The places that are not among ``reached``, without those that are prevented."""
     return [
         place for name, place in places.items() if name not in reached and not place.prevented

@@ -17,9 +17,9 @@ from splitbrain.contracts.discovery import Table
 from splitbrain.contracts.fault import Fault, Injection, Proof
 from splitbrain.contracts.generator import Generator
 from splitbrain.contracts.option import Option
-from splitbrain.contracts.test import FaultPackage, World
+from splitbrain.contracts.test import FaultPackage, RunContext
 from splitbrain.env.random import Random, Stream
-from splitbrain.errors import HarnessError, whose
+from splitbrain.errors import HarnessError, describe_origin
 from splitbrain.harness.generator.lift import DONE
 from splitbrain.harness.validate import check_awaitable, short_repr
 from splitbrain.history.op import Op
@@ -37,7 +37,7 @@ from splitbrain.nemesis.custom import Action, FunctionFault, Observe, fault
 from splitbrain.nemesis.faults import ALL, partition
 from splitbrain.nemesis.ledger import Harm, Ledger
 from splitbrain.nemesis.packages import completion_of, fault_packages, injection_of
-from splitbrain.nemesis.rotation import MomentOptions, Overrides, PlannedFault, Rotation
+from splitbrain.nemesis.rotation import Overrides, PlannedFault, Rotation, TriggerPointOptions
 from splitbrain.runner.faults import bundled_faults, faults_of
 
 _PD_ROLES = ("pd-leader", "pd", "pds")
@@ -88,7 +88,7 @@ class Family(Protocol):
     async def heal(self) -> Outcome: ...
 
 
-MakeFamily = Callable[[World], Family]
+MakeFamily = Callable[[RunContext], Family]
 
 
 def _injection(act: Act) -> Injection:
@@ -115,7 +115,7 @@ def completion(op: Op, act: Act, outcome: Outcome) -> Op:
 
 
 def resolve_targets(
-    world: World, act: Act, primaries: Sequence[str], *, exclude: Iterable[str] = ()
+    world: RunContext, act: Act, primaries: Sequence[str], *, exclude: Iterable[str] = ()
 ) -> tuple[str, ...]:
     """The roles of the placement driver stand for no node here; ``aim`` resolves them."""
     injection = _injection(act)
@@ -123,7 +123,7 @@ def resolve_targets(
     return roles.resolve_roles(world, injection, primaries, exclude=exclude)
 
 
-async def aim(world: World, act: Act) -> Act:
+async def aim(world: RunContext, act: Act) -> Act:
     """The act with the roles that depend on the status of the nodes replaced by nodes."""
     injection, system = _injection(act), bundled_faults("minitikv").system
     await (
@@ -135,7 +135,7 @@ async def aim(world: World, act: Act) -> Act:
 
 
 def mask(
-    world: World,
+    world: RunContext,
     target: str,
     nodes: Iterable[str],
     effective: bool | None,
@@ -205,9 +205,9 @@ def _update(injection: Injection, outcome: Outcome) -> Sequence[Proof]:
 
 
 def make_packages(
-    world: World,
+    world: RunContext,
     own: Mapping[str, MakeFamily] = MappingProxyType({}),
-    waiting: MomentOptions = MomentOptions(),  # noqa: B008 - frozen
+    waiting: TriggerPointOptions = TriggerPointOptions(),  # noqa: B008 - frozen
 ) -> Sequence[FaultPackage]:
     """The package of all built-in faults and of these plugins."""
     system: Any = SimpleNamespace(faults_of="minitikv")
@@ -345,7 +345,7 @@ class _BuiltinFamily(_InjectorFamily):
     _names: ClassVar[str]
     described = _Described()
 
-    def __init__(self, world: World, ledger: Ledger | None = None) -> None:
+    def __init__(self, world: RunContext, ledger: Ledger | None = None) -> None:
         context = FaultContext(world, bundled_faults("minitikv").system, ledger)
         super().__init__(context, self._injector_classes())
 
@@ -431,7 +431,7 @@ class _OwnFaultType(type):
 
 @dataclass(frozen=True, slots=True)
 class OwnFault(metaclass=_OwnFaultType):
-    """A fault of three functions; call it with a ``World`` to make its family."""
+    """A fault of three functions; call it with a ``RunContext`` to make its family."""
 
     name: str
     hurt: Action
@@ -442,13 +442,13 @@ class OwnFault(metaclass=_OwnFaultType):
     def faults(self) -> frozenset[str]:
         return frozenset({self.name})
 
-    def __call__(self, world: World, ledger: Ledger | None = None) -> OwnFamily:
+    def __call__(self, world: RunContext, ledger: Ledger | None = None) -> OwnFamily:
         return OwnFamily(world, self, ledger)
 
 
 class OwnFamily(_InjectorFamily):
     def __init__(
-        self, world: World, definition: OwnFault, ledger: Ledger | None = None
+        self, world: RunContext, definition: OwnFault, ledger: Ledger | None = None
     ) -> None:
         injector = fault(definition.name, definition.hurt, definition.mend, definition.seen)
         super().__init__(FaultContext(world, roles.SystemFaults(), ledger), [injector])
@@ -533,8 +533,8 @@ def describe_family(family: Any) -> str:
     """The family's class, or its ``hurt`` function, with file and line if it is a plug-in."""
     family = family.family if isinstance(family, CheckedFamily) else family
     if isinstance(family, OwnFamily):
-        return f"fault {family.definition.name!r} of {whose(family.definition.hurt)}"
-    return whose(family)
+        return f"fault {family.definition.name!r} of {describe_origin(family.definition.hurt)}"
+    return describe_origin(family)
 
 
 class CheckedFamily:

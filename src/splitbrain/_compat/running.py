@@ -21,7 +21,7 @@ from splitbrain.history.history import History
 from splitbrain.history.op import Op
 from splitbrain.runner import run as runs
 from splitbrain.runner.catalog import Catalog, parts_of
-from splitbrain.runner.judge import judge_run
+from splitbrain.runner.evaluation import evaluate_run
 from splitbrain.runner.result import RunResult, WatchedResult
 
 
@@ -67,7 +67,7 @@ def run_in_memory(spec: TestSpec, catalog: Catalog, budget: Budget | None = None
     run = runs.run(spec, catalog, store=None)
     fields = {name: getattr(run, name) for name in MemoryRun.__struct_fields__}
     if budget is not None:
-        fields["result"] = judge_run(parts_of(run.spec, catalog), run.history, budget)
+        fields["result"] = evaluate_run(parts_of(run.spec, catalog), run.history, budget)
     return MemoryRun(**fields)
 
 

@@ -400,7 +400,7 @@ class Outputs:
             directory=drill_record.directory,
             started=drill_record.started,
             command=drill_record.command,
-            setting=setting_words(experiment),
+            setting=setting_text(experiment),
             finished=drill_record.finished,
             exit=exit_code(drill_record),
             seeds=experiment.seeds,
@@ -440,7 +440,7 @@ class Outputs:
         )
 
 
-def setting_words(experiment: Experiment) -> str:
+def setting_text(experiment: Experiment) -> str:
     """The settings that all arms share, as text."""
     arm = experiment.drill.scenarios[0]
     spec, differs = arm.spec, experiment.differs[0]

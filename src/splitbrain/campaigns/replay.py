@@ -22,7 +22,7 @@ from splitbrain.results.hunts import Difference, ReplayOutput
 from splitbrain.results.runs import StoredRun, is_run, read_run, read_spec
 from splitbrain.runner import catalog as catalogs
 from splitbrain.runner.catalog import Catalog
-from splitbrain.runner.judge import stored_verdict
+from splitbrain.runner.evaluation import stored_verdict
 from splitbrain.runner.result import RunResult
 from splitbrain.runner.run import run
 

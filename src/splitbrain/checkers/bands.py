@@ -17,7 +17,7 @@ from splitbrain.history.op import NEMESIS, Op
 MARKED: Final = "marked"
 """In the value of an operation: the user's own fault, reported by ``splitbrain mark``."""
 
-NO_MOMENT: Final = "no-moment"
+NO_TRIGGER: Final = "no-moment"
 """Masks a fault that waited for a rare state of the system, which never came."""
 
 IDLENESS: Final = "idleness"
@@ -59,7 +59,7 @@ class Band(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def missed(self) -> bool:
         """It waited for a moment that never came, and did nothing."""
-        return any(proof.get("masked") == NO_MOMENT for proof in proofs_of(self.value))
+        return any(proof.get("masked") == NO_TRIGGER for proof in proofs_of(self.value))
 
 
 _ONE_SHOT = """

@@ -31,7 +31,7 @@ from splitbrain.checkers.verdict import (
     sort_anomalies,
     worst,
 )
-from splitbrain.errors import HarnessError, RequestError, mistake_in, whose
+from splitbrain.errors import HarnessError, RequestError, describe_origin, mistake_in
 from splitbrain.history.history import History
 from splitbrain.history.op import NEMESIS, Op, unwritable
 
@@ -70,7 +70,7 @@ class Composed:
             with suppress(BudgetExhausted):
                 problems = result_problems(results[name], history)
             if problems:
-                prefix = f"checker {name}, {whose(checker)}, broke its contract: "
+                prefix = f"checker {name}, {describe_origin(checker)}, broke its contract: "
                 contract_errors.append(prefix + "; ".join(problems))
                 results[name] = unknown("broken-contract", contract_errors[-1])
         merged = merge({name: results[name] for name in self.checkers})

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
-from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Anomaly, Result
+from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Anomaly, Result, Step
 from splitbrain.errors import BadOperation
 from splitbrain.history.history import Frozen, History, freeze
 from splitbrain.history.op import Op
@@ -47,13 +47,26 @@ def quantiles(times_ns: Sequence[int], shares: Sequence[float]) -> dict[str, flo
     return {f"{q:g}": seconds(times_ns[p]) for q, p in positions.items()} if count else None
 
 
+def step(op: Op, text: str) -> Step:
+    """A line of evidence about one event."""
+    return Step(op.index, op.time_ns, text)
+
+
 def anomaly(
-    kind: str, text: str, *ops: Op | int, key: Any = None, culprit: int = -1, **more: Any
+    kind: str,
+    text: str,
+    *ops: Op | int,
+    key: Any = None,
+    culprit: int = -1,
+    steps: Iterable[Step] = (),
+    **more: Any,
 ) -> Anomaly:
     """An anomaly of some events; the ``culprit``, by default the last one, is the impossible one."""
     indexes = tuple(sorted({op if isinstance(op, int) else op.index for op in ops}))
     picture = {"op": indexes[-1] if culprit < 0 else culprit, **more}
-    return Anomaly(kind=kind, explanation=text, ops=indexes, key=key, picture=picture)
+    return Anomaly(
+        kind=kind, explanation=text, ops=indexes, key=key, picture=picture, steps=tuple(steps)
+    )
 
 
 def result(

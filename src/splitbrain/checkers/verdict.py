@@ -31,6 +31,20 @@ UNKNOWN: Verdict = "unknown"
 _RANK = {VALID: 0, UNKNOWN: 1, INVALID: 2}
 
 
+class Step(msgspec.Struct, frozen=True):
+    """One line of the evidence for an anomaly, such as ``process 6 wrote 103``.
+
+    Attributes:
+        op: the index of the event that the line describes.
+        time_ns: the time of that event; negative if the history has no times.
+        text: what happened.  It contains no time, because the time is printed in front of it.
+    """
+
+    op: int
+    time_ns: int
+    text: str
+
+
 class Anomaly(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """One violation.
 
@@ -40,6 +54,7 @@ class Anomaly(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         ops: indexes of the few events that matter, in order.
         key: the object concerned, or None.
         picture: data for a drawing (JSON-able); its form depends on the kind.
+        steps: the evidence as short lines, which the verdict prints in time order.
     """
 
     kind: str
@@ -47,6 +62,7 @@ class Anomaly(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     ops: tuple[int, ...] = ()
     key: Any = None
     picture: Mapping[str, Any] | None = None
+    steps: tuple[Step, ...] = ()
 
     def __post_init__(self) -> None:
         _shorten_times(self, "explanation")

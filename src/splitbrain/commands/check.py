@@ -18,8 +18,8 @@ from splitbrain.commands.flags import JSON, LOAD, POSITIVE, NumberRange
 from splitbrain.commands.output import (
     combined_row,
     error_row,
+    exit_with,
     explain,
-    leave,
     result_row,
     verdict_counts,
 )
@@ -160,7 +160,7 @@ def command(
     or --txn unless its format or its store directory determines the model.
     """
     start_s = time.monotonic()
-    from splitbrain.runner.judge import worst_exit
+    from splitbrain.runner.evaluation import worst_exit
 
     if arguments["report"] is not None and len(paths) > 1:
         raise RequestError("--report writes one report: check one path at a time with it")
@@ -182,7 +182,7 @@ def command(
     elif len(paths) > TALLY_ABOVE:
         verdicts = verdict_counts(path_report.verdict for path_report in reports)
         click.echo(f"{len(paths)} paths: {verdicts}")
-    leave(worst_exit([path_report.exit_code for path_report in reports]))
+    exit_with(worst_exit([path_report.exit_code for path_report in reports]))
 
 
 def _json_value(text: str) -> Any:
@@ -233,7 +233,7 @@ def _reports(paths: Sequence[Path], request: Request, start_s: float) -> Iterato
 
 def _report(request: Request, path: Path, start_s: float | None) -> PathReport:
     from splitbrain.runner.check import check_path
-    from splitbrain.runner.judge import EXIT_CODES
+    from splitbrain.runner.evaluation import EXIT_CODES
 
     checked = check_path(path, request.options, _catalog(request.load), began=start_s)
     lines = [] if request.as_json else [f"{checked.path}: {checked.sentence}"]

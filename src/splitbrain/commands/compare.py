@@ -10,7 +10,7 @@ import msgspec
 
 from splitbrain.checkers.verdict import UNKNOWN, worst
 from splitbrain.commands.flags import JSON
-from splitbrain.commands.output import aligned, leave
+from splitbrain.commands.output import aligned, exit_with
 
 if TYPE_CHECKING:
     from splitbrain.results.compare import Comparison
@@ -50,12 +50,12 @@ def command(first: Path, second: Path, html: Path | None, as_json: bool) -> None
             click.echo(line)
         if html is not None:
             click.echo(f"\npage    {html}")
-    leave(_exit_code(comparison))
+    exit_with(_exit_code(comparison))
 
 
 def _exit_code(comparison: Comparison) -> int:
     """The exit code of the second verdict if it is worse than the first, else 0."""
-    from splitbrain.runner.judge import EXIT_CODES
+    from splitbrain.runner.evaluation import EXIT_CODES
 
     first, second = (run.verdict or UNKNOWN for run in (comparison.first, comparison.second))
     return EXIT_CODES[second] if first != second == worst([first, second]) else 0

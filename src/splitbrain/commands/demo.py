@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 import click
 
 from splitbrain.commands.flags import STORE, NumberRange
-from splitbrain.commands.output import LiveLine, leave, print_finished
+from splitbrain.commands.output import LiveLine, exit_with, print_finished
 
 if TYPE_CHECKING:
     from splitbrain.campaigns.demo import Part
@@ -46,7 +46,7 @@ def command(seconds: float, seed: int, on: str, store: Path) -> None:
             click.echo(f"expected {part.expect}, got {finished.verdict}")
 
     parts = demo_parts(seconds=seconds, seed=seed, on=on)
-    leave(
+    exit_with(
         run_demo(
             catalogs.builtin(), store, parts, on_start=on_start, on_end=on_end, own_process=True
         )

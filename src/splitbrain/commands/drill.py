@@ -29,10 +29,10 @@ from splitbrain.commands.output import (
     LiveScreen,
     aligned,
     error_row,
-    leave,
+    exit_with,
     pruned_text,
 )
-from splitbrain.contracts.settings import duration_s, duration_words, shard_of
+from splitbrain.contracts.settings import duration_s, duration_text, shard_of
 
 if TYPE_CHECKING:
     from splitbrain.campaigns.drill.execution import DrillResult
@@ -120,7 +120,7 @@ def command(
     screen.begin()
     outcome = perform(plan, request, catalogs, screen)
     screen.end(outcome)
-    leave(outcome.exit_code)
+    exit_with(outcome.exit_code)
 
 
 def refuse(error: MalformedDrill, *, as_json: bool) -> NoReturn:
@@ -130,7 +130,7 @@ def refuse(error: MalformedDrill, *, as_json: bool) -> NoReturn:
     if as_json:
         problems = [msgspec.to_builtins(problem) for problem in error.problems]
         click.echo(json.dumps({**error_row(str(error)), "problems": problems}))
-    leave(error.exit_code)
+    exit_with(error.exit_code)
 
 
 # --- the plan -----------------------------------------------------------------------------------
@@ -154,7 +154,7 @@ def print_plan(plan: Plan, *, as_json: bool, jobs: int = 1) -> None:
         click.echo(
             f"{prefix}  {row['workload']} on {row['on']}, faults: "
             f"{', '.join(row['nemesis']) or 'none'}, expect {row['expect']}, seeds "
-            f"{seeds_text(row['seeds'])}{repeated_text}, about {duration_words(row['seconds'])}"
+            f"{seeds_text(row['seeds'])}{repeated_text}, about {duration_text(row['seconds'])}"
         )
 
 
@@ -164,7 +164,7 @@ def plan_text(
     shard = f" (shard {plan.shard})" if plan.shard else ""
     return (
         f"{noun} {plan.drill.name}{shard}: {len(plan.members)} {parts}, {len(plan.turns)} runs, "
-        f"about {duration_words(plan.wall_s(jobs))}"
+        f"about {duration_text(plan.wall_s(jobs))}"
     )
 
 
@@ -248,7 +248,7 @@ class Screen(LiveScreen):
         status = "missed" if has_missed else report.status
         self._print(
             f"{report.number:4}/{report.total} {status:7} {scenario.name:{self._width}}  "
-            f"seed {run.seed}{again}: {run.verdict}, {duration_words(run.seconds)}"
+            f"seed {run.seed}{again}: {run.verdict}, {duration_text(run.seconds)}"
         )
         if report.status == "passed" or has_missed:
             return
@@ -333,7 +333,7 @@ def summary(outcome: DrillResult) -> str:
         f"{count} {status}" for status, count in record.counts().items() if count
     )
     lines = [
-        f"drill {record.name}: {counts} in {duration_words(outcome.seconds)}",
+        f"drill {record.name}: {counts} in {duration_text(outcome.seconds)}",
         f"index    {Path(record.directory) / 'index.html'}",
     ]
     if outcome.archived is not None:

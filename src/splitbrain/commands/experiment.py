@@ -13,7 +13,7 @@ import msgspec
 from splitbrain.commands.drill import Screen as DrillScreen
 from splitbrain.commands.drill import plan_text, refuse, seeds_text
 from splitbrain.commands.flags import DRY_RUN, FILE, JOBS, JSON, STORE
-from splitbrain.commands.output import aligned, leave
+from splitbrain.commands.output import aligned, exit_with
 from splitbrain.errors import RequestError
 
 if TYPE_CHECKING:
@@ -55,7 +55,7 @@ def command(
     from splitbrain.campaigns.experiment import perform, plan_of, read_experiment
     from splitbrain.results.experiment.claims import read_claims, write_claims
     from splitbrain.results.experiment.record import EXPERIMENTS
-    from splitbrain.runner.judge import worst_exit
+    from splitbrain.runner.evaluation import worst_exit
     from splitbrain.runner.pool import jobs_here
 
     shipped_names = tuple(shipped(EXPERIMENTS))
@@ -92,7 +92,7 @@ def command(
             write_claims(claims, records[-1], file=file, shipped=shipped_names)
     if as_json:
         _print_json([msgspec.to_builtins(record) for record in records])
-    leave(worst_exit([record.exit for record in records]))
+    exit_with(worst_exit([record.exit for record in records]))
 
 
 def _print_json(rows: list[dict[str, Any]]) -> None:
@@ -114,11 +114,11 @@ def plan_row(experiment: Experiment, jobs: int = 1) -> dict[str, Any]:
 
 
 def print_plan(experiment: Experiment, jobs: int = 1) -> None:
-    from splitbrain.campaigns.experiment import plan_of, setting_words
+    from splitbrain.campaigns.experiment import plan_of, setting_text
 
     click.echo(experiment_text(plan_of(experiment), jobs))
     click.echo(
-        f"all arms: {setting_words(experiment)}; seeds {seeds_text(list(experiment.seeds))}"
+        f"all arms: {setting_text(experiment)}; seeds {seeds_text(list(experiment.seeds))}"
     )
     arms = zip(experiment.drill.scenarios, experiment.differs, strict=True)
     click.echo(aligned([(arm.name, differences_text(differs)) for arm, differs in arms]))

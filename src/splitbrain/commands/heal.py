@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import click
 
-from splitbrain.commands.output import leave
+from splitbrain.commands.output import exit_with
 
 
 @click.command("heal")
@@ -15,4 +15,4 @@ def command() -> None:
     report = heal()
     for line in report.lines():
         click.echo(line)
-    leave(4 if report.left else 0)
+    exit_with(4 if report.left else 0)

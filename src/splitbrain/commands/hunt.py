@@ -11,8 +11,8 @@ import click
 import msgspec
 
 from splitbrain.commands.flags import JOBS, JSON, LOAD, POSITIVE, SHRINK, STORE, setting_option
-from splitbrain.commands.output import LiveScreen, leave, size_text
-from splitbrain.contracts.settings import SETTINGS, duration_words
+from splitbrain.commands.output import LiveScreen, exit_with, shrunk_text
+from splitbrain.contracts.settings import SETTINGS, duration_text
 from splitbrain.errors import RequestError
 from splitbrain.results.text import plural
 
@@ -84,10 +84,10 @@ def command(
     were not served again, or no run was decided.
     """
     from splitbrain.campaigns.drill.matrix import Catalogs
+    from splitbrain.campaigns.hunt.configurations import Target
     from splitbrain.campaigns.hunt.execution import Request, run_hunt
     from splitbrain.campaigns.hunt.tasks import why_slow
-    from splitbrain.campaigns.hunt.worlds import Target
-    from splitbrain.runner.judge import worst_exit
+    from splitbrain.runner.evaluation import worst_exit
 
     catalogs = Catalogs()
     settings = {
@@ -114,7 +114,7 @@ def command(
     screen.end(request, outcome, target.places)
     if outcome.lost_scheduler:
         screen.complain(f"the hunt ended early: the Dask scheduler {dask} is gone")
-    leave(worst_exit([outcome.exit_code, 4 if outcome.lost_scheduler else 0]))
+    exit_with(worst_exit([outcome.exit_code, 4 if outcome.lost_scheduler else 0]))
 
 
 class Screen(LiveScreen):
@@ -149,8 +149,8 @@ class Screen(LiveScreen):
 
 def _effort_text(knowledge: Knowledge) -> str:
     return (
-        f"{plural(knowledge.runs, 'run')} of {duration_words(knowledge.simulated_s)} in all, in "
-        f"{duration_words(knowledge.processor_s)} of processor time"
+        f"{plural(knowledge.runs, 'run')} of {duration_text(knowledge.simulated_s)} in all, in "
+        f"{duration_text(knowledge.processor_s)} of processor time"
     )
 
 
@@ -187,7 +187,7 @@ def figures_text(figures: Figures) -> str:
     places = f"{plural(figures.places, 'place')}, " if figures.places else ""
     return (
         f"{minutes:3}:{seconds:02}  {plural(figures.runs, 'run')} of "
-        f"{duration_words(figures.simulated_s)} in all, {places}"
+        f"{duration_text(figures.simulated_s)} in all, {places}"
         f"{plural(figures.findings, 'finding')}{', shrinking' if figures.followed else ''}"
     )
 
@@ -198,7 +198,7 @@ def finding_text(finding: Finding) -> str:
         return f"\n{finding.cause}: its run no longer fails"
     lines = [f"\n{finding.cause}", finding.sentence]
     if finding.small is not None:
-        lines.append(f"shrunk  to {size_text(finding.small)}")
+        lines.append(f"shrunk  to {shrunk_text(finding.small)}")
     if finding.failed < finding.tried or finding.spec.substrate != "sim":
         lines.append(f"fails   in {finding.failed} of {plural(finding.tried, 'run')}")
     elif not finding.identical and finding.tried > 1:

@@ -16,7 +16,7 @@ from splitbrain.results.text import plural
 
 if TYPE_CHECKING:
     from splitbrain.contracts.system import Bug, System
-    from splitbrain.env.places import Place
+    from splitbrain.env.coverage import CoveragePoint
     from splitbrain.results.hunts import PlaceCoverage
     from splitbrain.runner.catalog import Catalog
 
@@ -184,11 +184,11 @@ def listing(kind: str, catalog: Catalog) -> Sequence[tuple[str, ...]]:
     return [(name, summary_of(make)) for name, make in getattr(catalog, kind).items()]
 
 
-def _description(place: Place) -> str:
+def _description(place: CoveragePoint) -> str:
     """The state, and why no run reaches it.
 
-    >>> from splitbrain.env.places import Place
-    >>> _description(Place("toy-late", "it comes late", prevented="it is always first"))
+    >>> from splitbrain.env.coverage import CoveragePoint
+    >>> _description(CoveragePoint("toy-late", "it comes late", prevented="it is always first"))
     'it comes late (prevented: it is always first)'
     """
     return place.description + (f" (prevented: {place.prevented})" if place.prevented else "")

@@ -8,7 +8,7 @@ from pathlib import Path
 import click
 
 from splitbrain.commands.flags import RUN
-from splitbrain.commands.output import leave
+from splitbrain.commands.output import exit_with
 from splitbrain.errors import RequestError
 
 
@@ -27,7 +27,7 @@ def command(run: Path, fault: str, command: tuple[str, ...], over: bool) -> None
     if command and over:
         raise RequestError("a command ends its mark by itself; leave --over out")
     if command:
-        leave(during(run, fault, command))
+        exit_with(during(run, fault, command))
     elif over:
         end(run, fault)
     else:

@@ -12,8 +12,8 @@ import click
 import msgspec
 
 from splitbrain.checkers.verdict import Result, worst
-from splitbrain.contracts.settings import size_words
-from splitbrain.errors import SplitbrainError, tell_unforeseen
+from splitbrain.contracts.settings import size_text
+from splitbrain.errors import SplitbrainError, report_unexpected
 from splitbrain.results.text import plural, shorten, visible
 
 if TYPE_CHECKING:
@@ -29,7 +29,7 @@ _OVERLAP_MIN = 0.01
 _LOG_INTERVAL_S = 10.0
 
 
-def leave(code: int) -> NoReturn:
+def exit_with(code: int) -> NoReturn:
     """End the command with an exit code."""
     raise click.exceptions.Exit(code)
 
@@ -46,7 +46,7 @@ def explain(error: BaseException) -> tuple[str, int]:
         return error.format_message(), EXIT_CANNOT
     if isinstance(error, KeyboardInterrupt | click.Abort):
         return "interrupted; what was recorded so far can be checked again", EXIT_CANNOT
-    return tell_unforeseen(error), EXIT_CANNOT
+    return report_unexpected(error), EXIT_CANNOT
 
 
 # --- text ---------------------------------------------------------------------------------------
@@ -101,7 +101,7 @@ def verdict_counts(verdicts: Iterable[str]) -> str:
     return ", ".join(f"{n} {verdict}" for verdict, n in Counter(verdicts).most_common())
 
 
-def size_text(shrunk: Shrunk) -> str:
+def shrunk_text(shrunk: Shrunk) -> str:
     """The numbers of faults, nodes and operations of a shrunk test."""
     parts = (
         plural(shrunk.faults, "fault"),
@@ -113,7 +113,7 @@ def size_text(shrunk: Shrunk) -> str:
 
 def pruned_text(pruned: Pruned, *, dry_run: bool = False) -> str:
     verb = "would be freed" if dry_run else "freed"
-    return f"{len(pruned.removed)} removed, {size_words(pruned.size_bytes)} {verb}"
+    return f"{len(pruned.removed)} removed, {size_text(pruned.size_bytes)} {verb}"
 
 
 def aligned(rows: Sequence[Sequence[str]]) -> str:

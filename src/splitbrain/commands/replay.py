@@ -8,7 +8,7 @@ import click
 import msgspec
 
 from splitbrain.commands.flags import JSON, LOAD, RUN, STORE
-from splitbrain.commands.output import leave, print_finished
+from splitbrain.commands.output import exit_with, print_finished
 from splitbrain.results.text import plural
 
 
@@ -42,4 +42,4 @@ def command(run: Path, store: Path, load: tuple[str, ...], as_json: bool) -> Non
         click.echo(f"stored  {difference.stored or 'no further event'}")
         click.echo(f"now     {difference.repeated or 'no further event'}")
         click.echo(f"why     {difference.why}")
-    leave(0 if replayed.outcome == "same" else 1)
+    exit_with(0 if replayed.outcome == "same" else 1)

@@ -16,8 +16,8 @@ from splitbrain.commands.output import (
     LiveLine,
     combined_row,
     error_row,
+    exit_with,
     explain,
-    leave,
     print_finished,
     run_row,
     verdict_counts,
@@ -112,7 +112,7 @@ def _run_all(
 ) -> NoReturn:
     """Run the test with ``count`` successive seeds; an error in one run does not stop the others."""
     from splitbrain.env.signals import Signals
-    from splitbrain.runner.judge import worst_exit
+    from splitbrain.runner.evaluation import worst_exit
     from splitbrain.runner.run import Abandoned
 
     signals = Signals(own_process=True)
@@ -145,7 +145,7 @@ def _run_all(
         click.echo(json.dumps(rows[0] if count == 1 else combined_row(rows)))
     elif count > 1:
         click.echo(tally(rows, count))
-    leave(worst_exit(codes))
+    exit_with(worst_exit(codes))
 
 
 def tally(rows: list[dict[str, Any]], run_count: int) -> str:

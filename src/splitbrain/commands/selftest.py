@@ -10,8 +10,8 @@ import msgspec
 
 from splitbrain.commands.flags import JOBS, JSON, POSITIVE, SHRINK, STORE
 from splitbrain.commands.hunt import Screen
-from splitbrain.commands.output import leave, size_text
-from splitbrain.contracts.settings import duration_words
+from splitbrain.commands.output import exit_with, shrunk_text
+from splitbrain.contracts.settings import duration_text
 from splitbrain.results.text import plural
 
 if TYPE_CHECKING:
@@ -80,7 +80,7 @@ def command(
     code = selftest_exit(trials)
     if as_json:
         click.echo(msgspec.json.encode(SelftestOutput(exit=code, bugs=trials)))
-    leave(code)
+    exit_with(code)
 
 
 class Trials(Screen):
@@ -95,9 +95,9 @@ class Trials(Screen):
 
 def trial_text(trial: Trial) -> str:
     """The line for a bug's trial."""
-    text = f"{trial.status:6} {trial.bug:36} {duration_words(trial.processor_s):>11}"
+    text = f"{trial.status:6} {trial.bug:36} {duration_text(trial.processor_s):>11}"
     if trial.finding is None:
         return f"{text}  {plural(trial.runs, 'run')}"
     small = trial.finding.small
-    size = "" if small is None else f"  {size_text(small)}"
+    size = "" if small is None else f"  {shrunk_text(small)}"
     return f"{text}  {trial.finding.cause}{size}"

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 import click
 
 from splitbrain.commands.flags import JSON, LOAD, POSITIVE, RUN, STORE
-from splitbrain.commands.output import LiveLine, leave, print_finished, run_row, size_text
+from splitbrain.commands.output import LiveLine, exit_with, print_finished, run_row, shrunk_text
 from splitbrain.results.text import plural
 
 if TYPE_CHECKING:
@@ -54,7 +54,7 @@ def command(
     def progress(best: Shrunk | None) -> None:
         text = "repeating the run"
         if best is not None:
-            text = f"{plural(best.tries, 'test')}: {size_text(best)}"
+            text = f"{plural(best.tries, 'test')}: {shrunk_text(best)}"
         live.show(text, time.monotonic() - start_s)
 
     result = shrink_run(
@@ -75,8 +75,8 @@ def command(
         click.echo(json.dumps(row))
     else:
         print_finished(result.finished)
-        click.echo(f"size    {size_text(shrunk)} ({plural(shrunk.tries, 'test')} to find it)")
+        click.echo(f"size    {shrunk_text(shrunk)} ({plural(shrunk.tries, 'test')} to find it)")
         if shrunk.spec.substrate != "sim":
             click.echo(f"fails   in {result.failed} of {plural(result.tried, 'run')}")
         click.echo(f"test    {result.test}")
-    leave(0 if result.failed else 4)
+    exit_with(0 if result.failed else 4)

@@ -50,10 +50,10 @@ _BOOLEANS: Final = {
 }
 
 
-def words_of(value: object) -> tuple[str, ...]:
+def split_list(value: object) -> tuple[str, ...]:
     """The parts of a comma-separated option.
 
-    >>> words_of("leader, minority"), words_of(3)
+    >>> split_list("leader, minority"), split_list(3)
     (('leader', 'minority'), ('3',))
     """
     return tuple(word for word in (part.strip() for part in str(value).split(",")) if word)
@@ -173,7 +173,7 @@ class Option(msgspec.Struct, frozen=True, kw_only=True):
         if value is None or self.type is None:
             return value
         if self.type is tuple:
-            return value if isinstance(value, tuple) else words_of(value)
+            return value if isinstance(value, tuple) else split_list(value)
         text = str(value).lower() if isinstance(value, bool) else str(value)
         try:
             if self.type is bool:
@@ -190,7 +190,7 @@ class Option(msgspec.Struct, frozen=True, kw_only=True):
         return f"from {least:.7g} to {most:.7g}"
 
     def _check_choices(self, name: str, value: Any) -> None:
-        choices = words_of(value)
+        choices = split_list(value)
         if not choices:
             allowed = ", ".join(self.some_of)
             raise RequestError(f"option {name}={value}: one or more of {allowed} are needed")

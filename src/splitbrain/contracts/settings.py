@@ -295,10 +295,10 @@ def duration_s(text: str) -> float:
     return total
 
 
-def duration_words(seconds: float) -> str:
+def duration_text(seconds: float) -> str:
     """A duration for people.
 
-    >>> duration_words(4.24), duration_words(75), duration_words(5400), duration_words(59.7)
+    >>> duration_text(4.24), duration_text(75), duration_text(5400), duration_text(59.7)
     ('4.2 s', '1 min 15 s', '1 h 30 min', '1 min 0 s')
     """
     if seconds < 59.5:
@@ -324,10 +324,10 @@ def size_bytes(text: str) -> int:
     return int(float(match[1]) * _UNITS_BYTES[match[2].upper()])
 
 
-def size_words(byte_count: int) -> str:
+def size_text(byte_count: int) -> str:
     """A size for people.
 
-    >>> size_words(999), size_words(2_147_483_648)
+    >>> size_text(999), size_text(2_147_483_648)
     ('999 bytes', '2.0 GiB')
     """
     if byte_count < 1024:

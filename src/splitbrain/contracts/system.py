@@ -14,7 +14,7 @@ from splitbrain.contracts.spec import Scalar, ScheduledFault, TestSpec
 from splitbrain.contracts.testbed import Testbed
 from splitbrain.contracts.workload import Kv
 from splitbrain.env import Pacer
-from splitbrain.env.places import Place
+from splitbrain.env.coverage import CoveragePoint
 from splitbrain.env.random import Random, Stream
 from splitbrain.history.history import History
 
@@ -141,7 +141,7 @@ class System:
     bugs: Mapping[str, Bug] = {}
     admin_actions: frozenset[str] = frozenset()
     faults_of: str = ""
-    places: Mapping[str, Place] = {}
+    places: Mapping[str, CoveragePoint] = {}
     draws: Callable[[TestSpec], Mapping[str, Scalar]] | None = None
 
     def start(

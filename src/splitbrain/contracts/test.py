@@ -60,7 +60,7 @@ class FaultPackage(msgspec.Struct, frozen=True, kw_only=True):
     waits: Callable[[Op], bool] | None = None
 
 
-class World(msgspec.Struct, frozen=True, kw_only=True):
+class RunContext(msgspec.Struct, frozen=True, kw_only=True):
     """What a fault package acts on; it is made once the system runs.
 
     Attributes:
@@ -92,7 +92,7 @@ class World(msgspec.Struct, frozen=True, kw_only=True):
 class MakePackages(Protocol):
     """Makes the fault packages of a test, once its system runs."""
 
-    def __call__(self, world: World) -> Sequence[FaultPackage]:
+    def __call__(self, world: RunContext) -> Sequence[FaultPackage]:
         """In the order of their names."""
 
 

@@ -24,7 +24,7 @@ from splitbrain.contracts.fault import Cut, Fault, Shape
 from splitbrain.contracts.shared_options import TestbedOptions
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.env import Caller, Env, Shell
-from splitbrain.env.places import Visits
+from splitbrain.env.coverage import Visits
 from splitbrain.env.random import Random
 
 T = TypeVar("T")

@@ -144,7 +144,7 @@ def _check_value(value: Any, path: object, line: int | None) -> None:
 
 
 @contextlib.contextmanager
-def refuse_deep_nesting(path: str | os.PathLike[str]) -> Iterator[None]:
+def reject_deep_nesting(path: str | os.PathLike[str]) -> Iterator[None]:
     """Report a RecursionError as an error in the file, for readers that cannot measure it first."""
     try:
         yield

@@ -10,7 +10,7 @@ from typing import Any
 
 from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.contracts.system import RunningSystem, fault_model_of, longest_op_timeout_s
-from splitbrain.contracts.test import FaultPackage, Nemesis, Recorder, Test, World
+from splitbrain.contracts.test import FaultPackage, Nemesis, Recorder, RunContext, Test
 from splitbrain.contracts.testbed import RunInfo, Testbed
 from splitbrain.env.tasks import end_tasks
 from splitbrain.errors import CannotError, HarnessError, NodeFailed, SplitbrainError, mistake_in
@@ -215,7 +215,7 @@ class Setup:
     def _make_nemesis(self) -> None:
         test, spec = self.test, self.test.spec
         interval_s = spec.nemesis_interval_s
-        world = World(
+        world = RunContext(
             spec=spec,
             testbed=self.testbed,
             running=self.running,

@@ -17,7 +17,7 @@ from splitbrain.checkers.unhandled import MISTAKE
 from splitbrain.contracts.fault import Proof
 from splitbrain.contracts.generator import PENDING, Context, Emit, Generator
 from splitbrain.contracts.workload import Client
-from splitbrain.errors import HarnessError, mistake_in, whose
+from splitbrain.errors import HarnessError, describe_origin, mistake_in
 from splitbrain.history.op import NEMESIS, Op, unwritable
 
 _CLIENT_TYPES = ("ok", "fail", "info")
@@ -135,7 +135,7 @@ def _generator_text(generator: Any) -> str:
     if not plugin_names:
         return f"generator {short_repr(generator)}"
     text = f"generator {', '.join(plugin_names)}"
-    if whose(generator) in plugin_names:
+    if describe_origin(generator) in plugin_names:
         return text
     return f"{text} inside {short_repr(generator, _OUTER_LENGTH_MAX)}"
 
@@ -148,7 +148,7 @@ def _nested_names(value: Any, depth: int) -> Iterator[str]:
         for item in value:
             yield from _nested_names(item, depth - 1)
         return
-    yield whose(value)
+    yield describe_origin(value)
     for name in getattr(type(value), "__struct_fields__", ()):
         yield from _nested_names(getattr(value, name), depth - 1)
 
@@ -182,7 +182,7 @@ def check_client(opened: Any, client: Any, node: str) -> Client:
     missing = [name for name in _CLIENT_METHODS if not hasattr(opened, name)]
     if missing:
         raise HarnessError(
-            f"{whose(client)}.open({node!r}) gave {short_repr(opened)}, which lacks "
+            f"{describe_origin(client)}.open({node!r}) gave {short_repr(opened)}, which lacks "
             f"{', '.join(missing)}; it must return a client"
         )
     checked_client: Client = opened
@@ -194,7 +194,7 @@ def check_awaitable(answer: Any, plugin: Any, method: str) -> Any:
     if hasattr(answer, "__await__"):
         return answer
     raise HarnessError(
-        f"{whose(plugin)}.{method} gave {short_repr(answer)} where a coroutine is needed; "
+        f"{describe_origin(plugin)}.{method} gave {short_repr(answer)} where a coroutine is needed; "
         f"write it as async def {method}"
     )
 
@@ -304,7 +304,7 @@ def proof_problems(proof: Any) -> list[str]:
 def _contract_error(
     role: str, plugin: Any, invocation: Op, problems: list[str], answer: Any
 ) -> HarnessError:
-    name = role if plugin is None else f"{role} {whose(plugin)}"
+    name = role if plugin is None else f"{role} {describe_origin(plugin)}"
     return HarnessError(
         f"{name} broke its contract: {'; '.join(problems)}; "
         f"invocation {short_repr(invocation)}, completion {short_repr(answer)}"

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 import msgspec
 
-from splitbrain.env.nesting import refuse_deep_nesting
+from splitbrain.env.nesting import reject_deep_nesting
 from splitbrain.errors import MalformedFile, RequestError, UnknownName
 from splitbrain.history.edn import gather_edn
 from splitbrain.history.edn_ops import unmarked
@@ -136,7 +136,7 @@ def read(
         UnknownName: there is no such format.
         MalformedFile: the file does not have that format.
     """
-    with refuse_deep_nesting(path), plain_file(path) as file:
+    with reject_deep_nesting(path), plain_file(path) as file:
         format_ = recognise(file) if format == "auto" else format
         if format_ not in _FORMAT_TABLE:
             raise UnknownName("format", format_, FORMATS)

@@ -27,9 +27,9 @@ from splitbrain.contracts.fault import Fault, Injection, Proof
 from splitbrain.contracts.option import Options
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import System
-from splitbrain.contracts.test import World
+from splitbrain.contracts.test import RunContext
 from splitbrain.env.random import Stream
-from splitbrain.errors import HarnessError, whose
+from splitbrain.errors import HarnessError, describe_origin
 from splitbrain.harness.validate import check_awaitable, proof_problems, short_repr
 from splitbrain.history.op import unwritable
 from splitbrain.nemesis.ledger import HOLDS, Entry, Harm, Ledger, Undo
@@ -228,7 +228,7 @@ class FaultContext:
     """What the injectors of one run share."""
 
     def __init__(
-        self, world: World, system: SystemFaults, ledger: Ledger | None = None
+        self, world: RunContext, system: SystemFaults, ledger: Ledger | None = None
     ) -> None:
         self.world = world
         self.system = system
@@ -243,7 +243,7 @@ class FaultContext:
         return instance
 
 
-def down(world: World, node: str, ledger: Ledger | None = None) -> str | None:
+def down(world: RunContext, node: str, ledger: Ledger | None = None) -> str | None:
     """The fault that keeps ``node`` dead or paused, so that it cannot be observed; None if it runs.
 
     ``node-crash`` if the node exited by itself, unless a disk fault made it exit.
@@ -305,7 +305,7 @@ def _contract_error(
     injector: FaultInjector, method: str, problems: Sequence[str]
 ) -> HarnessError:
     return HarnessError(
-        f"fault {whose(injector)} broke its contract in {method}: {'; '.join(problems)}"
+        f"fault {describe_origin(injector)} broke its contract in {method}: {'; '.join(problems)}"
     )
 
 

@@ -34,13 +34,13 @@ from typing import Any
 
 from splitbrain.checkers.bands import ONE_SHOT
 from splitbrain.contracts.fault import Fault, Injection, Proof
-from splitbrain.contracts.test import World
-from splitbrain.errors import HarnessError, whose
+from splitbrain.contracts.test import RunContext
+from splitbrain.errors import HarnessError, describe_origin
 from splitbrain.harness.validate import is_permanent, short_repr
 from splitbrain.nemesis.base import FaultContext, FaultInjector, gather_in_order
 
-Action = Callable[[World, str], Awaitable[Any]]
-Observe = Callable[[World, str], Awaitable[bool]]
+Action = Callable[[RunContext, str], Awaitable[Any]]
+Observe = Callable[[RunContext, str], Awaitable[bool]]
 
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]*")
 
@@ -100,7 +100,7 @@ class FunctionFault(FaultInjector):
     """The function whose file and line identify the fault in error messages."""
 
     def __new__(cls, context: Any = None, *arguments: Any, **keywords: Any) -> Any:
-        """Old programs call the class with a ``World``; ``_compat`` then makes a family of it."""
+        """Old programs call the class with a ``RunContext``; ``_compat`` then makes a family of it."""
         if isinstance(context, FaultContext):
             return super().__new__(cls)
         family_type = import_module("splitbrain._compat.faults").OwnFamily
@@ -250,7 +250,7 @@ class FunctionFault(FaultInjector):
     ) -> HarnessError:
         function = getattr(self, function_name)
         return HarnessError(
-            f"fault {self.name!r} broke its contract: {function_name}={whose(function)} "
+            f"fault {self.name!r} broke its contract: {function_name}={describe_origin(function)} "
             f"gave {short_repr(answer)} for {node} where {expected}"
         )
 

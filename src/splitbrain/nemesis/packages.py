@@ -10,7 +10,7 @@ import msgspec
 
 from splitbrain.checkers.bands import ONE_SHOT
 from splitbrain.contracts.fault import Injection, Proof
-from splitbrain.contracts.test import FaultPackage, World
+from splitbrain.contracts.test import FaultPackage, RunContext
 from splitbrain.errors import HarnessError
 from splitbrain.harness.generator.lift import One
 from splitbrain.harness.heal import HEAL_ALL, heal_and_restart
@@ -23,14 +23,14 @@ from splitbrain.nemesis.base import (
     checked_call,
     gather_in_order,
 )
-from splitbrain.nemesis.moments import WaitingFaults, missed
 from splitbrain.nemesis.rotation import (
-    MomentOptions,
     Overrides,
     RotationOptions,
+    TriggerPointOptions,
     random_schedule,
 )
 from splitbrain.nemesis.targets import follow_leader
+from splitbrain.nemesis.trigger_points import WaitingFaults, missed
 
 _WITHIN_T = 4.0
 """How many election timeouts a random fault waits for its moment at most.  Most states are reached
@@ -162,9 +162,9 @@ def completion_of(op: Op, injection: Injection, proofs: Sequence[Proof]) -> Op:
 
 
 def fault_packages(
-    world: World,
+    world: RunContext,
     faults: FaultSet,
-    waiting: MomentOptions = MomentOptions(),  # noqa: B008 - frozen
+    waiting: TriggerPointOptions = TriggerPointOptions(),  # noqa: B008 - frozen
 ) -> Sequence[FaultPackage]:
     """A single package that schedules the faults of ``--nemesis``, and can inject all ``faults``."""
     context, options = FaultContext(world, faults.system), RotationOptions.of(world.spec)

@@ -118,7 +118,7 @@ _SLOW = 3
 """Faults with at least this ``slowness`` take seconds."""
 
 
-class MomentOptions(msgspec.Struct, frozen=True, kw_only=True):
+class TriggerPointOptions(msgspec.Struct, frozen=True, kw_only=True):
     """Which random faults wait for a moment.
 
     Attributes:
@@ -148,13 +148,13 @@ class Overrides(msgspec.Struct, frozen=True, kw_only=True):
     targets: tuple[str, ...] = ()
     shapes: tuple[str, ...] = ()
     quiet_ns: int | None = None
-    moment_options: MomentOptions = MomentOptions()
+    moment_options: TriggerPointOptions = TriggerPointOptions()
 
     @classmethod
     def from_options(
         cls,
         options: Mapping[str, Any],
-        moment_options: MomentOptions = MomentOptions(),  # noqa: B008
+        moment_options: TriggerPointOptions = TriggerPointOptions(),  # noqa: B008
     ) -> Overrides:
         """The overrides in a run's options."""
         given = RotationOptions.of(options)

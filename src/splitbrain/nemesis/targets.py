@@ -14,7 +14,7 @@ from typing import Any, ClassVar
 from splitbrain.contracts.fault import Injection
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import System
-from splitbrain.contracts.test import World
+from splitbrain.contracts.test import RunContext
 from splitbrain.env.random import Stream
 from splitbrain.errors import HarnessError, Unsupported
 
@@ -51,7 +51,11 @@ _CALM_SHARE = 0.5
 
 
 def resolve_roles(
-    world: World, injection: Injection, primaries: Sequence[str], *, exclude: Iterable[str] = ()
+    world: RunContext,
+    injection: Injection,
+    primaries: Sequence[str],
+    *,
+    exclude: Iterable[str] = (),
 ) -> tuple[str, ...]:
     """The nodes that the targets stand for, such as ("n2", "n4") for ("minority",).
 
@@ -107,7 +111,7 @@ def _nodes_with_role(
     return sorted(stream.sample(nodes, min(count, len(nodes))), key=nodes.index)
 
 
-async def ask_all(world: World, verb: str) -> Mapping[str, Mapping[str, Any]]:
+async def ask_all(world: RunContext, verb: str) -> Mapping[str, Mapping[str, Any]]:
     """The responses of the running nodes to a control request, by node."""
 
     async def ask(name: str) -> Mapping[str, Any]:
@@ -170,11 +174,11 @@ class SystemFaults:
         """Whether no node is about to become busy."""
         return True
 
-    async def nodes_in_use(self, world: World) -> Sequence[str]:
+    async def nodes_in_use(self, world: RunContext) -> Sequence[str]:
         """The nodes to which clients currently send their requests; empty if that is unknown."""
         return ()
 
-    async def resolve(self, world: World, injection: Injection) -> None:
+    async def resolve(self, world: RunContext, injection: Injection) -> None:
         """Replace the roles that depend on the status of the nodes."""
         if "busy" in injection.targets:
             node = await self._wait_for_busy_node(world, injection.id)
@@ -183,7 +187,7 @@ class SystemFaults:
                 node if name == "busy" else name for name in injection.targets
             )
 
-    async def _wait_for_busy_node(self, world: World, id_: str) -> str | None:
+    async def _wait_for_busy_node(self, world: RunContext, id_: str) -> str | None:
         for poll in range(_BUSY_POLLS):
             try:
                 statuses = await ask_all(world, "status")
@@ -200,7 +204,7 @@ class SystemFaults:
         return None
 
 
-async def _leader_or_running_node(world: World, id_: str) -> str:
+async def _leader_or_running_node(world: RunContext, id_: str) -> str:
     """The leader if it runs, else a random running node, else any node."""
     running = [
         name
@@ -213,7 +217,7 @@ async def _leader_or_running_node(world: World, id_: str) -> str:
     return world.random.stream("alive", id_).choice(running or list(world.client_nodes))
 
 
-async def follow_leader(world: World, injection: Injection) -> None:
+async def follow_leader(world: RunContext, injection: Injection) -> None:
     """Swap the leader that a replayed fault has recorded with the current one.
 
     Otherwise a partition that isolated the leader could isolate a follower in a later run.

@@ -11,7 +11,7 @@ from splitbrain.contracts.testbed import UNCAUGHT
 from splitbrain.history.op import Op
 
 
-class Finding(NamedTuple):
+class ReportedAnomaly(NamedTuple):
     """One anomaly and the name of the checker that found it."""
 
     checker: str
@@ -29,18 +29,18 @@ def leaves(result: Result) -> list[tuple[str, Result]]:
     return [(name, inner) for name, inner in _all_results(result) if not inner.checkers]
 
 
-def findings(result: Result) -> tuple[Finding, ...]:
+def findings(result: Result) -> tuple[ReportedAnomaly, ...]:
     """All anomalies, each with the innermost checker that found it, the most telling first."""
-    by_identity: dict[tuple[str, str, tuple[int, ...]], Finding] = {}
+    by_identity: dict[tuple[str, str, tuple[int, ...]], ReportedAnomaly] = {}
     for name, inner in sorted(_all_results(result), key=lambda item: bool(item[1].checkers)):
         for anomaly in inner.anomalies:
             identity = (anomaly.kind, anomaly.explanation, tuple(anomaly.ops))
-            by_identity.setdefault(identity, Finding(name, anomaly))
+            by_identity.setdefault(identity, ReportedAnomaly(name, anomaly))
     checkers = {id(finding.anomaly): finding.checker for finding in by_identity.values()}
     ordered = sort_anomalies(
         (finding.anomaly for finding in by_identity.values()), result.checkers
     )
-    return tuple(Finding(checkers[id(anomaly)], anomaly) for anomaly in ordered)
+    return tuple(ReportedAnomaly(checkers[id(anomaly)], anomaly) for anomaly in ordered)
 
 
 def count_found(result: Result) -> int:

@@ -30,7 +30,7 @@ import msgspec
 
 from splitbrain.checkers.verdict import Result
 from splitbrain.contracts.spec import FORMAT, ScheduledFault, TestSpec
-from splitbrain.env.nesting import NestedTooDeeply, decode_record, refuse_deep_nesting
+from splitbrain.env.nesting import NestedTooDeeply, decode_record, reject_deep_nesting
 from splitbrain.errors import HostError, MalformedFile, NewerStore
 from splitbrain.history.history import History
 from splitbrain.history.jsonl import JsonlWriter, read_history
@@ -366,7 +366,7 @@ def read_run(path: Path) -> StoredRun:
     notes: list[str] = []
     history_path = path / "history.jsonl"
     if history_path.exists():
-        with refuse_deep_nesting(history_path):
+        with reject_deep_nesting(history_path):
             history, history_notes = read_history(history_path)
         notes.extend(history_notes)
     else:

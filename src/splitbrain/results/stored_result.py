@@ -115,7 +115,8 @@ class StoredResult(Result, frozen=True, kw_only=True):
         sites: of a run in several sites: each, by name.
         regions: of a run in several sites: the replicas and leaders of each shard.
         tried_faults: of a simulated run that is invalid: faults without which it was repeated.
-        sentence: the verdict in a sentence, as it was printed.
+        sentence: the first line of the verdict, as it was printed.
+        details: the remaining lines of the verdict: the evidence and the totals.
         server: the name and version of the tested servers, such as ``MariaDB 10.11.6``.
         figures: of the main phase, by name, such as ``throughput`` (successful operations per
             second), ``p50-ms`` and ``p99-ms`` (their latency).
@@ -125,6 +126,7 @@ class StoredResult(Result, frozen=True, kw_only=True):
     regions: tuple[Shard, ...] = ()
     tried_faults: tuple[TriedFault, ...] = ()
     sentence: str = ""
+    details: tuple[str, ...] = ()
     server: str = ""
     figures: Mapping[str, float] = {}
 

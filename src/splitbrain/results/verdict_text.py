@@ -79,6 +79,67 @@ REASONS = {
 """What each reason for the verdict unknown means."""
 
 
+class VerdictText(msgspec.Struct, frozen=True, kw_only=True):
+    """A verdict as it is shown to a reader.  ``str()`` gives all of its lines.
+
+    Attributes:
+        verdict: valid, invalid or unknown.
+        headline: what was found, in at most 15 words.
+        evidence: pairs of a label, such as a time or ``fault``, and a short line of text.
+        totals: the closing line, with the numbers of anomalies and operations; may be empty.
+    """
+
+    verdict: str
+    headline: str
+    evidence: tuple[tuple[str, str], ...] = ()
+    totals: str = ""
+
+    @property
+    def sentence(self) -> str:
+        """The first line, such as ``INVALID: lost write on key 5``."""
+        return f"{self.verdict.upper()}: {self.headline}"
+
+    @property
+    def details(self) -> tuple[str, ...]:
+        """The lines below the first one, indented and aligned."""
+        return (*evidence_lines(self.evidence), *filter(None, [self.totals]))
+
+    def __str__(self) -> str:
+        return "\n".join((self.sentence, *self.details))
+
+
+def evidence_lines(evidence: Sequence[tuple[str, str]]) -> list[str]:
+    """Labels and texts as indented lines with two aligned columns."""
+    width = max((len(label) for label, _ in evidence), default=0)
+    return [f"  {label:{width}}  {text}" for label, text in evidence]
+
+
+def verdict_text(
+    result: Result,
+    history: Sequence[Op] = (),
+    spec: TestSpec | None = None,
+    faults: Sequence[ScheduledFault] = (),
+) -> VerdictText:
+    """The verdict as a headline, evidence and totals."""
+    return VerdictText(verdict=result.verdict, headline=headline(result, history, spec, faults))
+
+
+def anomaly_text(
+    anomaly: Anomaly,
+    history: Sequence[Op] = (),
+    bands: Sequence[Application] = (),
+    nodes: Sequence[str] = (),
+    *,
+    aftermath_ns: int = -1,
+) -> VerdictText:
+    """One anomaly as a headline and evidence, including the faults around it."""
+    faults = circumstances(anomaly, history, bands, nodes, aftermath_ns=aftermath_ns)
+    evidence = (("", anomaly.explanation), *([("fault", faults)] if faults else []))
+    return VerdictText(
+        verdict="invalid", headline=_noun_phrase(anomaly, "key"), evidence=evidence
+    )
+
+
 def verdict_sentence(
     result: Result,
     history: Sequence[Op] = (),

@@ -22,7 +22,12 @@ from splitbrain.history.history import History
 from splitbrain.history.op import Op
 from splitbrain.runner.catalog import Catalog
 from splitbrain.runner.check_options import CheckOptions, TxnModel
-from splitbrain.runner.judge import applicable_options, enforced, judge_history, make_checker
+from splitbrain.runner.evaluation import (
+    applicable_options,
+    enforced,
+    evaluate_history,
+    make_checker,
+)
 
 _READS: Final = ("read", "get")
 TRANSACTIONS: Final = get_args(TxnModel)
@@ -46,7 +51,9 @@ class _Judge(msgspec.Struct, frozen=True):
     budget: Budget
 
     def __call__(self, history: History) -> Result:
-        return judge_history(history, self.catalog, self.budget, model=self.model, **self.given)
+        return evaluate_history(
+            history, self.catalog, self.budget, model=self.model, **self.given
+        )
 
     def judge_instants(self, history: History) -> tuple[str, Any]:
         """Whether some order of the events that have the same time makes the history valid."""

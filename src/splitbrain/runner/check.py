@@ -27,7 +27,7 @@ from splitbrain.checkers.linearizable.model_contract import with_contract
 from splitbrain.checkers.verdict import UNKNOWN, Result
 from splitbrain.contracts.shared_options import ConsistencyOptions, RunOptions
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.env.nesting import decode_json, refuse_deep_nesting
+from splitbrain.env.nesting import decode_json, reject_deep_nesting
 from splitbrain.errors import (
     BadOperation,
     HarnessError,
@@ -54,7 +54,7 @@ from splitbrain.runner import catalog as catalogs
 from splitbrain.runner.ambiguity import TRANSACTIONS, Judgement, judge_recorded, make_judge
 from splitbrain.runner.catalog import Catalog, Parts, parts_of
 from splitbrain.runner.check_options import CheckOptions, parse_arguments
-from splitbrain.runner.judge import enforced, judge_run, over_budget
+from splitbrain.runner.evaluation import enforced, evaluate_run, over_budget
 
 T = TypeVar("T")
 
@@ -161,7 +161,7 @@ def check_path(
     if not path.exists():
         raise RequestError(f"{path}: no such file or directory")
     began = time.monotonic() if began is None else began
-    with refuse_deep_nesting(path):
+    with reject_deep_nesting(path):
         if not path.is_dir():
             return _check_file(path, options, catalog, began)
         path = path if is_run(path) else latest_test(path)
@@ -283,7 +283,7 @@ def _check_run(path: Path, options: CheckOptions, catalog: Catalog, began: float
         notes += _result_notes(result, _file_model(options.model, catalog))
     else:
         parts, checker_options = _run_checkers(path, run.spec, options, catalog)
-        result = judge_run(parts, run.history, budget, **checker_options)
+        result = evaluate_run(parts, run.history, budget, **checker_options)
         result = complete_result(result, parts.spec, run.history, run.events, parts.system)
         if options.witness and not _checks_linearizability(parts):
             notes += (f"{path}: --witness has no effect: the run has no linearizability check",)

@@ -15,7 +15,7 @@ from typing import Any
 import msgspec
 
 from splitbrain.contracts.system import fault_model_of
-from splitbrain.contracts.test import Test, World
+from splitbrain.contracts.test import RunContext, Test
 from splitbrain.env.random import Random
 from splitbrain.errors import SplitbrainError
 from splitbrain.harness.generator.choice import any_of
@@ -116,7 +116,7 @@ class _Rehearsal:
         test, spec = self._test, self._test.spec
         election_s = test.system.election_timeout_s(spec)
         interval_s = spec.nemesis_interval_s
-        world = World(
+        world = RunContext(
             spec=spec,
             testbed=self._testbed,
             running=self._running,  # type: ignore[arg-type]  # it has the methods that families call

@@ -17,7 +17,7 @@ from splitbrain.contracts.option import Option
 from splitbrain.contracts.spec import ScheduledFault, TestSpec
 from splitbrain.contracts.system import System
 from splitbrain.contracts.testbed import Substrate
-from splitbrain.errors import HarnessError, UnknownName, Unsupported, whose
+from splitbrain.errors import HarnessError, UnknownName, Unsupported, describe_origin
 from splitbrain.harness.heal import HEAL_ALL
 from splitbrain.nemesis.base import FaultInjector, FaultSet
 from splitbrain.nemesis.faults import ALL
@@ -27,9 +27,9 @@ from splitbrain.nemesis.faults.partition import (
     SHAPES,
     PartitionOptions,
 )
-from splitbrain.nemesis.moments import TriggerOptions, can_strike, moments, names_of
-from splitbrain.nemesis.rotation import MomentOptions, RotationOptions
+from splitbrain.nemesis.rotation import RotationOptions, TriggerPointOptions
 from splitbrain.nemesis.targets import LEAST_NODES, ROLES, SystemFaults
+from splitbrain.nemesis.trigger_points import TriggerOptions, can_strike, moments, names_of
 
 Faults = Mapping[str, type[FaultInjector]]
 
@@ -106,7 +106,7 @@ def faults_of(spec: TestSpec, system: System, plugins: Mapping[str, Any]) -> Fau
 
 def _origin(fault: type[FaultInjector]) -> str:
     """The code that defines a fault.  A generated class has it as ``inner``."""
-    return whose(getattr(fault, "inner", fault))
+    return describe_origin(getattr(fault, "inner", fault))
 
 
 def roles_and_shapes(
@@ -162,7 +162,7 @@ def refuse_missing(spec: TestSpec, system: System, faults: FaultSet) -> None:
             raise Unsupported(f"{min(own_words)!r} {reason}")
 
 
-def moment_options(spec: TestSpec, system: System, substrate: Substrate) -> MomentOptions:
+def moment_options(spec: TestSpec, system: System, substrate: Substrate) -> TriggerPointOptions:
     """Which random faults of the test wait for a moment.
 
     Raises:
@@ -183,11 +183,11 @@ def moment_options(spec: TestSpec, system: System, substrate: Substrate) -> Mome
                 else f"{spec.system} names no places at which a fault could strike"
             )
             raise Unsupported(f"{request}: {reason}")
-        return MomentOptions()
+        return TriggerPointOptions()
     for name in requested:
         if name not in known_moments:
             raise UnknownName("moment", name, known_moments)
-    return MomentOptions(share=options.moments, moments=options.at or known_moments)
+    return TriggerPointOptions(share=options.moments, moments=options.at or known_moments)
 
 
 def wants_one_way(spec: TestSpec) -> bool:

@@ -21,8 +21,8 @@ from splitbrain.results.report.roles import leader_terms
 from splitbrain.results.runs import StoredRun, is_run, read_run
 from splitbrain.results.text import clock
 from splitbrain.runner.catalog import Catalog, Parts, parts_of
+from splitbrain.runner.evaluation import stored_verdict
 from splitbrain.runner.faults import faults_of
-from splitbrain.runner.judge import stored_verdict
 from splitbrain.runner.specify import rerun_command
 
 

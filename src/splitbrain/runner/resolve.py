@@ -35,7 +35,7 @@ from splitbrain.runner import faults as requirements
 from splitbrain.runner.catalog import Catalog, make_substrate, make_system, make_workload
 from splitbrain.runner.faults import bundled_faults, fault_name, plugin_faults
 from splitbrain.substrates.sim.knobs import SimOptions, clocks_ahead_ms
-from splitbrain.systems.program import refuse_missing_methods
+from splitbrain.systems.program import reject_missing_methods
 
 _NO_MOUNTS = "its disks cannot fail or lose anything; use --on local"
 
@@ -67,7 +67,7 @@ def resolve(spec: TestSpec, catalog: Catalog) -> Test:
             f"workload {spec.workload!r} needs the vocabulary {workload.vocabulary!r}, which "
             f"{spec.system} does not offer; choose {alternatives}"
         )
-    refuse_missing_methods(system, workload)
+    reject_missing_methods(system, workload)
     _reject_unused_options(spec, workload, consistency)
     for check in RunOptions.of(spec).check:
         if check != NO_CHECK and check not in system.checks:

@@ -13,7 +13,7 @@ from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Anomaly, Result
 from splitbrain.contracts.spec import ScheduledFault, TestSpec
 from splitbrain.history.history import History
 from splitbrain.results.runs import StoredRun, read_run
-from splitbrain.runner.judge import EXIT_CODES
+from splitbrain.runner.evaluation import EXIT_CODES
 
 
 class RunResult(msgspec.Struct, frozen=True, kw_only=True, dict=True):
@@ -26,7 +26,8 @@ class RunResult(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         spec: the test as data, including its seed.
         directory: the run directory; None if the run was kept in memory.
         result: the combined result of the checkers, including the result of each.
-        sentence: the verdict in one sentence.
+        sentence: the first line of the verdict.
+        details: the remaining lines of the verdict: the evidence and the totals.
         operations: the number of client operations that were invoked.
         seconds: the duration of the run on the substrate's clock.
         again: the command line that repeats the run; empty if no command line can describe it.
@@ -56,6 +57,7 @@ class RunResult(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     places: Mapping[str, int] = {}
     digest: str = ""
     in_memory: StoredRun | None = None
+    details: tuple[str, ...] = ()
 
     @property
     def verdict(self) -> Verdict:
@@ -136,6 +138,9 @@ class RunResult(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         if self.directory is None:
             raise LookupError("the history of this run was not kept")
         return read_run(self.directory)
+
+    def __str__(self) -> str:
+        return "\n".join((self.sentence, *self.details))
 
     def __repr__(self) -> str:
         return f"<{self.sentence} (seed {self.seed}, {self.report or 'in memory'})>"

@@ -51,7 +51,7 @@ from splitbrain.results.runs import (
 from splitbrain.results.stored_result import complete_result, with_tried_faults
 from splitbrain.results.verdict_text import verdict_sentence
 from splitbrain.runner.catalog import Catalog, Parts
-from splitbrain.runner.judge import judge_run
+from splitbrain.runner.evaluation import evaluate_run
 from splitbrain.runner.marks import marks_of
 from splitbrain.runner.report import cause_of, write_run_report
 from splitbrain.runner.resolve import resolve
@@ -252,7 +252,7 @@ class _Execution:
         )
         with rare_garbage_collection():
             result = complete_result(
-                judge_run(parts, history), spec, history, recording.events, test.system
+                evaluate_run(parts, history), spec, history, recording.events, test.system
             )
             self._write_result(result, recording)
         if find_triggers and result.verdict == INVALID:

@@ -31,7 +31,7 @@ from splitbrain.contracts.fault import Fault
 from splitbrain.contracts.spec import LeftOut, ScheduledFault, TestSpec
 from splitbrain.contracts.system import System
 from splitbrain.contracts.test import Test
-from splitbrain.env.nesting import limit_depth, refuse_deep_nesting
+from splitbrain.env.nesting import limit_depth, reject_deep_nesting
 from splitbrain.errors import (
     HarnessError,
     MalformedFile,
@@ -42,7 +42,7 @@ from splitbrain.errors import (
 from splitbrain.history.foreign_json import entries
 from splitbrain.history.text import read_utf8
 from splitbrain.nemesis.faults.partition import CLIENT, ONE_WAY_SHAPES, explicit_cut
-from splitbrain.nemesis.moments import MOMENT_PARAMETERS, can_strike, moments, names_of
+from splitbrain.nemesis.trigger_points import MOMENT_PARAMETERS, can_strike, moments, names_of
 from splitbrain.results.runs import read_spec
 from splitbrain.runner.catalog import Catalog
 from splitbrain.runner.faults import MIN_NODES, fault_name, faults_of, roles_and_shapes
@@ -188,7 +188,7 @@ def _read_file(path: Path) -> Schedule:
     faults = []
     has_lines = True
     try:
-        with refuse_deep_nesting(path):
+        with reject_deep_nesting(path):
             values = limit_depth(entries(read_utf8(path), path), path)
             for number, (line, value) in enumerate(values, start=1):
                 has_lines = line is not None

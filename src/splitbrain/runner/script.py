@@ -25,7 +25,7 @@ import msgspec
 from splitbrain.checkers.bands import phase_marks
 from splitbrain.contracts.spec import ScriptedOperation
 from splitbrain.contracts.workload import Workload
-from splitbrain.env.nesting import limit_depth, refuse_deep_nesting
+from splitbrain.env.nesting import limit_depth, reject_deep_nesting
 from splitbrain.errors import MalformedFile, RequestError, UnknownName
 from splitbrain.harness.generator.simulate import invocations
 from splitbrain.harness.generator.threads import clients
@@ -96,7 +96,7 @@ def find_operations(
 def _read(path: Path) -> list[NumberedOperation]:
     if path.name == "spec.json":
         return [(operation, None) for operation in read_spec(path).operations]
-    with refuse_deep_nesting(path):
+    with reject_deep_nesting(path):
         values = list(limit_depth(entries(read_utf8(path), path), path))
     if values and isinstance(values[0][1], Mapping) and "type" in values[0][1]:
         history, _ = read_history(path)

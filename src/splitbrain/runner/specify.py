@@ -10,7 +10,7 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.contracts.option import words_of
+from splitbrain.contracts.option import split_list
 from splitbrain.contracts.settings import DEFAULTS, SETTINGS
 from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.contracts.spec import Scalar, TestSpec
@@ -216,7 +216,7 @@ def faults_of(text: str) -> tuple[str, ...]:
     >>> faults_of("partition, kill"), faults_of("none")
     (('partition', 'kill'), ())
     """
-    names = words_of(text)
+    names = split_list(text)
     if "none" not in names:
         return names
     if len(names) > 1:

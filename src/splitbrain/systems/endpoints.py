@@ -14,7 +14,7 @@ from urllib.parse import parse_qsl, unquote, urlsplit
 
 import msgspec
 
-from splitbrain.contracts.option import words_of
+from splitbrain.contracts.option import split_list
 from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import RequestError
@@ -69,7 +69,7 @@ def addresses_in(value: object) -> tuple[str, ...]:
     ('a:1', 'b:2')
     """
     addresses: list[str] = []
-    for word in words_of(value):
+    for word in split_list(value):
         if addresses and "://" in addresses[-1] and "://" not in word:
             addresses[-1] += f",{word}"
         else:

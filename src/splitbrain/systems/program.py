@@ -71,7 +71,7 @@ from splitbrain.errors import (
     RequestError,
     Undetermined,
     Unsupported,
-    whose,
+    describe_origin,
 )
 from splitbrain.substrates.addresses import split_address
 from splitbrain.substrates.tools.procfs import find_program
@@ -255,7 +255,7 @@ def client_factory(system: type[ProgramSystem], vocabulary: str) -> Any:
     return client.get(vocabulary) if isinstance(client, Mapping) else client
 
 
-def refuse_missing_methods(system: object, workload: Workload) -> None:
+def reject_missing_methods(system: object, workload: Workload) -> None:
     """Refuse (RequestError) a class of clients without the methods that a workload calls.
 
     This is known in advance only of classes without a ``__getattr__``.
@@ -277,7 +277,7 @@ def refuse_missing_methods(system: object, workload: Workload) -> None:
         if not any(hasattr(client, name) for name in alternatives):
             raise RequestError(
                 f"workload {workload.name!r} calls {' or '.join(alternatives)} of a client, which "
-                f"{whose(client)} does not have; see docs/databases.md"
+                f"{describe_origin(client)} does not have; see docs/databases.md"
             )
 
 

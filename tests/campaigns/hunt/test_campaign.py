@@ -11,7 +11,7 @@ import pytest
 from splitbrain.campaigns.drill.matrix import Catalogs
 from splitbrain.campaigns.hunt.findings import Knowledge, Tally
 from splitbrain.campaigns.hunt.records import Records, write_page
-from splitbrain.cluster.places import PLACES
+from splitbrain.cluster.coverage import COVERAGE_POINTS
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.results.hunts import Cause, Finding
 from splitbrain.runner import catalog as catalogs
@@ -21,7 +21,7 @@ MISSED = ["raft-candidate-again", "pd-change-skipped"]
 PLACE_TALLIES = {
     **{
         name: Tally(runs=9)
-        for name, place in PLACES.items()
+        for name, place in COVERAGE_POINTS.items()
         if name not in MISSED and not place.prevented
     },
     "raft-voted": Tally(runs=1, worlds=(WORLD,)),
@@ -45,7 +45,9 @@ def test_the_list_and_the_page_tell_which_places_were_never_reached(tmp_path, in
 
     page = page_of(tmp_path / "store" / "hunt", Knowledge(runs=9, places=PLACE_TALLIES))
     assert names_in(page, "never-reached") == MISSED
-    assert names_in(page, "prevented") == [n for n, place in PLACES.items() if place.prevented]
+    assert names_in(page, "prevented") == [
+        n for n, place in COVERAGE_POINTS.items() if place.prevented
+    ]
     assert names_in(page, "reached")[0] == "raft-voted"
     assert "--seed 4711" in page
 

@@ -14,6 +14,7 @@ import pytest
 
 from splitbrain.campaigns.drill.matrix import Catalogs
 from splitbrain.campaigns.hunt import tasks
+from splitbrain.campaigns.hunt.configurations import Choice, Steering
 from splitbrain.campaigns.hunt.execution import Hunt, Request
 from splitbrain.campaigns.hunt.findings import HARNESS, STUCK, Knowledge, Tally, finding_of
 from splitbrain.campaigns.hunt.records import Records
@@ -27,7 +28,6 @@ from splitbrain.campaigns.hunt.tasks import (
     Shrink,
     perform,
 )
-from splitbrain.campaigns.hunt.worlds import Choice, Steering
 from splitbrain.campaigns.shrink.execution import SmallRun
 from splitbrain.checkers.verdict import Anomaly, Result
 from splitbrain.cluster.client.region_client import Background

@@ -20,7 +20,7 @@ from splitbrain.cluster.mvcc.codec import (
 )
 from splitbrain.cluster.mvcc.invariants import Database
 from splitbrain.cluster.storage.columns import Column
-from splitbrain.env.places import Visits, watch
+from splitbrain.env.coverage import Visits, watch
 
 A, B = encode_key(b"a"), encode_key(b"b")
 

@@ -25,7 +25,7 @@ from splitbrain.cluster.messages.region import Region
 from splitbrain.cluster.mvcc.codec import encode_key
 from splitbrain.cluster.pd.config import PdConfig
 from splitbrain.contracts.testbed import Program
-from splitbrain.env.places import Visits
+from splitbrain.env.coverage import Visits
 from splitbrain.env.random import Random
 from splitbrain.substrates.sim.disk import SimDisk
 from splitbrain.substrates.sim.loop import SimLoop

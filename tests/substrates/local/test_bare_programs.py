@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from splitbrain.contracts.fault import Fault, Shape
-from splitbrain.contracts.test import Nemesis, World
+from splitbrain.contracts.test import Nemesis, RunContext
 from splitbrain.contracts.testbed import Program, Testbed
 from splitbrain.env.random import Random
 from splitbrain.history.op import NEMESIS, Op
@@ -204,7 +204,7 @@ class SilentSystem:
 
 
 def make_nemesis(testbed: Testbed, spec: Any) -> Nemesis:
-    world = World(
+    world = RunContext(
         spec=spec,
         testbed=testbed,
         running=SilentSystem(),  # type: ignore[arg-type]

@@ -78,8 +78,8 @@ class Problem(msgspec.Struct, frozen=True, kw_only=True):
     exit_code: int = 2
 
     def words(self, path: object, noun: str = "scenario") -> str:
-        whose = f"{noun} {self.scenario!r}: " if self.scenario else ""
-        return f"{path}:{self.line}: {whose}{self.text}"
+        describe_origin = f"{noun} {self.scenario!r}: " if self.scenario else ""
+        return f"{path}:{self.line}: {describe_origin}{self.text}"
 
 
 class MalformedDrill(RequestError):

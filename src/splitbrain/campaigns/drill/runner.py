@@ -36,7 +36,7 @@ from splitbrain.campaigns.drill.verdicts import (
 )
 from splitbrain.checkers.kinds import matches_expected
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.errors import SplitbrainError, tell_unforeseen
+from splitbrain.errors import SplitbrainError, report_unexpected
 from splitbrain.results.drill.outputs import record_json
 from splitbrain.results.drill.record import DrillRecord, RunRecord, ScenarioRecord, Status
 from splitbrain.results.runs import CiJob, at_work, write_bytes
@@ -277,7 +277,7 @@ class _DrillProgress:
         except (SplitbrainError, OSError) as error:
             complain(one_line(str(error)))
         except Exception as error:  # noqa: BLE001 - a broken page must not end the drill
-            complain(tell_unforeseen(error))
+            complain(report_unexpected(error))
 
     def record(self) -> DrillRecord:
         plan, setting = self.plan, self.setting
@@ -339,7 +339,9 @@ def attempt(
     try:
         result: RunResult | BrokenRun = run(spec, store)
     except (Exception, SystemExit) as error:  # noqa: BLE001 - a broken run must not end the drill
-        sentence = str(error) if isinstance(error, SplitbrainError) else tell_unforeseen(error)
+        sentence = (
+            str(error) if isinstance(error, SplitbrainError) else report_unexpected(error)
+        )
         directory = newest_run()
         result = BrokenRun.of(error, sentence, None if directory == previous_run else directory)
     return result, clock() - began_s

@@ -20,6 +20,7 @@ from typing import Protocol
 import msgspec
 
 from splitbrain.campaigns.drill.matrix import Catalogs
+from splitbrain.campaigns.hunt.configurations import Choice, Steering, Target
 from splitbrain.campaigns.hunt.dask_workers import DaskWorkers
 from splitbrain.campaigns.hunt.findings import (
     HARNESS,
@@ -41,7 +42,6 @@ from splitbrain.campaigns.hunt.tasks import (
     Workers,
     command_of,
 )
-from splitbrain.campaigns.hunt.worlds import Choice, Steering, Target
 from splitbrain.campaigns.shrink.execution import SmallRun
 from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.contracts.spec import TestSpec
@@ -49,7 +49,7 @@ from splitbrain.env.signals import Signals
 from splitbrain.errors import HostError, SplitbrainError
 from splitbrain.harness.driver import Progress
 from splitbrain.results.hunts import Finding, Shrunk
-from splitbrain.runner.judge import worst_exit
+from splitbrain.runner.evaluation import worst_exit
 from splitbrain.runner.pool import jobs_here
 from splitbrain.runner.result import RunResult
 from splitbrain.runner.run import BrokenRun

@@ -14,11 +14,11 @@ from pathlib import Path
 from typing import Literal
 
 from splitbrain.campaigns.drill.matrix import Catalogs
+from splitbrain.campaigns.hunt.configurations import Target
 from splitbrain.campaigns.hunt.execution import Hunt, HuntResult, Reporter, Request
 from splitbrain.campaigns.hunt.findings import HARNESS, Knowledge
 from splitbrain.campaigns.hunt.records import Records
 from splitbrain.campaigns.hunt.tasks import LocalWorkers
-from splitbrain.campaigns.hunt.worlds import Target
 from splitbrain.contracts.settings import DEFAULTS
 from splitbrain.env.signals import Signals
 from splitbrain.errors import UnknownName

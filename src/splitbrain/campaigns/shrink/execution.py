@@ -17,7 +17,7 @@ from splitbrain.errors import HostError, RequestError
 from splitbrain.results.anomalies import findings
 from splitbrain.results.hunts import Shrunk
 from splitbrain.runner.catalog import Catalog, make_system
-from splitbrain.runner.judge import stored_verdict
+from splitbrain.runner.evaluation import stored_verdict
 from splitbrain.runner.result import RunResult
 from splitbrain.runner.run import run
 

@@ -12,7 +12,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from splitbrain.checkers.bands import phase_marks
-from splitbrain.contracts.option import words_of
+from splitbrain.contracts.option import split_list
 from splitbrain.contracts.spec import Scalar, ScheduledFault, ScriptedOperation, TestSpec
 from splitbrain.history.history import History
 from splitbrain.history.op import NEMESIS
@@ -282,7 +282,7 @@ def _rename_in_options(
     """
     new_options = {}
     for option, value in options.items():
-        entries = [entry.split("=") for entry in words_of(value)]
+        entries = [entry.split("=") for entry in split_list(value)]
         if not any(
             len(entry) == 2 and entry[0] in (removed_node, *new_names) for entry in entries
         ):

@@ -47,7 +47,7 @@ class NoTransactions(RequestError):
         self.problem = problem
 
 
-class Finding(msgspec.Struct, frozen=True):
+class Violation(msgspec.Struct, frozen=True):
     """One anomaly of single reads.
 
     ``words`` refers to the transactions by their index in ``transactions``, as ``{0}``.  They are
@@ -103,7 +103,7 @@ class Appends(msgspec.Struct, kw_only=True):
     read_to: list[int] = []
     last_elements: dict[int, Any] = {}
     updates: list[int] = []
-    findings: list[Finding] = []
+    findings: list[Violation] = []
 
 
 def gather_appends(history: History) -> Appends:
@@ -428,7 +428,7 @@ class _Reader:
                 self._add_finding("lost-update", key, (txn, other), text)
 
     def _add_finding(self, kind: str, key: Any, txns: tuple[int, ...], text: str) -> None:
-        self._appends.findings.append(Finding(kind, key, txns, text))
+        self._appends.findings.append(Violation(kind, key, txns, text))
 
 
 def _without_duplicates(elements: Sequence[Any]) -> list[Any]:
@@ -518,7 +518,7 @@ class _Read(NamedTuple):
     length: int
 
 
-def lost_appends(appends: Appends, history: History) -> Iterator[Finding]:
+def lost_appends(appends: Appends, history: History) -> Iterator[Violation]:
     """Each lost append once, with a transaction that shows it.
 
     A read that misses an append may just be stale.  An append is lost if no later read shows it, and if
@@ -562,7 +562,7 @@ def _lost_appends_of_key(
     key: Any,
     writers: dict[Any, int],
     reads: Sequence[_Read],
-) -> Iterator[Finding]:
+) -> Iterator[Violation]:
     transactions, order = appends.transactions, appends.orders.get(key, ())
     last_seen = dict(zip(order, _last_seen(len(order), reads), strict=True))
     last_read = max(reads, default=None) if only_node else None
@@ -581,7 +581,7 @@ def _lost_appends_of_key(
             text = (
                 f"{text_start}, which read the key from the same node, {only_node}, without it"
             )
-            yield Finding("lost-write", key, (writer, last_read.reader), text)
+            yield Violation("lost-write", key, (writer, last_read.reader), text)
         elif (
             element not in last_seen
             and last_writer is not None
@@ -593,7 +593,7 @@ def _lost_appends_of_key(
                 if writers.get(candidate) == last_writer
             )
             text = f"{text_start}, whose append of {later_element} is there without it"
-            yield Finding("lost-write", key, (writer, last_writer), text)
+            yield Violation("lost-write", key, (writer, last_writer), text)
 
 
 def _last_seen(length: int, reads: Sequence[_Read]) -> list[int]:

@@ -18,7 +18,7 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from splitbrain.checkers.isolation.appends import Appends, Finding, Micro, shown
+from splitbrain.checkers.isolation.appends import Appends, Micro, Violation, shown
 from splitbrain.checkers.isolation.components import tuples
 from splitbrain.checkers.isolation.cycles import SNAPSHOT, Cycle
 from splitbrain.checkers.isolation.cycles import Step as Edge
@@ -138,9 +138,9 @@ class Explainer:
         )
         return self._anomaly(kind, text, txns, [key], key=key)
 
-    def shortest(self, findings: Iterable[Finding]) -> list[Finding]:
+    def shortest(self, findings: Iterable[Violation]) -> list[Violation]:
         """The few findings of each kind that are the quickest to read."""
-        kinds: dict[str, list[Finding]] = {}
+        kinds: dict[str, list[Violation]] = {}
         for finding in findings:
             kinds.setdefault(finding.kind, []).append(finding)
         return [
@@ -149,7 +149,7 @@ class Explainer:
             for finding in nsmallest(_SHOWN_MAX, kind, self._size)
         ]
 
-    def finding(self, finding: Finding) -> Anomaly:
+    def finding(self, finding: Violation) -> Anomaly:
         text, key = finding.words, finding.key
         numbers = list(dict.fromkeys(finding.transactions))
         for index, number in enumerate(finding.transactions):
@@ -164,7 +164,7 @@ class Explainer:
                     steps[source, target] = self._step(kind, key, txns, source, target)
         return self._anomaly(finding.kind, text, txns, [key], [*steps.values()], key=key)
 
-    def _size(self, finding: Finding) -> int:
+    def _size(self, finding: Violation) -> int:
         """How many micro-operations and elements a reader has to read."""
         txns = self._appends.transactions
         micros = (

@@ -22,10 +22,10 @@ import numpy as np
 
 from splitbrain.checkers.isolation.appends import (
     Appends,
-    Finding,
     Micro,
     NoTransactions,
     Transaction,
+    Violation,
     check_key_type,
     read_transactions,
     refuse,
@@ -88,7 +88,7 @@ class Registers(msgspec.Struct, frozen=True, kw_only=True, eq=False):
     older: Ints = _EMPTY
     newer: Ints = _EMPTY
     ordered: Ints = _EMPTY
-    findings: tuple[Finding, ...]
+    findings: tuple[Violation, ...]
 
 
 def gather_registers(history: History) -> Registers:
@@ -126,7 +126,7 @@ class _Reader:
         """Indexes of reads whose transactions then wrote the key."""
         self._write_by: list[int] = []
         self._write_key: list[int] = []
-        self._findings: list[Finding] = []
+        self._findings: list[Violation] = []
 
     def read(self, history: History) -> Registers:
         key_type: type = object
@@ -250,7 +250,7 @@ class _Reader:
             self._add_finding("G1a", key, (reader, writer), text)
 
     def _add_finding(self, kind: str, key: int, txns: tuple[int, ...], text: str) -> None:
-        self._findings.append(Finding(kind, self._keys[key], txns, text))
+        self._findings.append(Violation(kind, self._keys[key], txns, text))
 
 
 # --- the order of each client's transactions --------------------------------------------------

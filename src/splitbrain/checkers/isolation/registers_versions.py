@@ -14,7 +14,7 @@ from typing import Final
 import msgspec
 import numpy as np
 
-from splitbrain.checkers.isolation.appends import Finding, shown
+from splitbrain.checkers.isolation.appends import Violation, shown
 from splitbrain.checkers.isolation.components import (
     Ints,
     Mask,
@@ -288,7 +288,7 @@ def _realtime_pairs(registers: Registers, visits: list[_Visit]) -> set[tuple[int
 
 def _cyclic_versions(
     registers: Registers, ordered: tuple[Ints, Ints, Ints]
-) -> Iterator[Finding]:
+) -> Iterator[Violation]:
     """One finding for each key whose versions form a cycle."""
     import networkx as nx  # takes long to load
 
@@ -306,4 +306,4 @@ def _cyclic_versions(
         values = [shown(written(registers, version, number)) for version in (*cycle, cycle[0])]
         writers = tuple(version for version in cycle if version != INITIAL)
         text = f"key {name} held {' before '.join(values)}"
-        yield Finding("cyclic-versions", name, writers, text)
+        yield Violation("cyclic-versions", name, writers, text)

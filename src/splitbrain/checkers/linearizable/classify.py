@@ -46,7 +46,7 @@ OBSERVERS_MAX: Final = 50
 """If a history could not be shrunk in time, only the last ones are tried; each costs O(calls)."""
 
 
-class Finding(NamedTuple):
+class Diagnosis(NamedTuple):
     """A kind, a sentence, and the calls that the sentence names."""
 
     kind: str
@@ -120,7 +120,7 @@ class _Overwrite(NamedTuple):
 
 def classify(
     shrunk: Calls, calls: Calls, history: History, model: Model, others: object = ()
-) -> Finding:
+) -> Diagnosis:
     """Name the violation shown by ``shrunk``, with all ``calls`` of the key for context.
 
     Calls are identified by the index of their invocation, as ``shrunk`` has numbers of its own.
@@ -142,7 +142,7 @@ def classify(
         f"{model.describe(last_call.action)} {_process_text(last_call)} has no linearization point in "
         f"any order of the {other_count} other operation{'' if other_count == 1 else 's'} around it"
     )
-    return Finding("not-linearizable", text, (last_call,))
+    return Diagnosis("not-linearizable", text, (last_call,))
 
 
 def _observes(call: Call) -> bool:
@@ -171,7 +171,7 @@ def _write_text(call: Call) -> str:
     return f"the write of {show(call.action[1])}"
 
 
-def _find_unwritten(observer: Call, key: _Key) -> Finding | None:
+def _find_unwritten(observer: Call, key: _Key) -> Diagnosis | None:
     value = observer.action[1]
     invocations = [call.invoke for call in key.writers(value)]
     if value == key.initial or any(invoke.index < observer.end for invoke in invocations):
@@ -182,7 +182,7 @@ def _find_unwritten(observer: Call, key: _Key) -> Finding | None:
             f"{_observation_text(observer)} returned a value whose write had failed: process "
             f"{failed.process} tried to write it at {when(failed)}, without success"
         )
-        return Finding("failed-write-visible", text, (observer,))
+        return Diagnosis("failed-write-visible", text, (observer,))
     later_failure = key.failed_write(value)
     first = min(
         [*invocations, *([later_failure] if later_failure else [])],
@@ -191,16 +191,16 @@ def _find_unwritten(observer: Call, key: _Key) -> Finding | None:
     )
     if first is None:
         text = f"{_observation_text(observer)} returned a value that nobody ever tried to write there"
-        return Finding("garbage-read", text, (observer,))
+        return Diagnosis("garbage-read", text, (observer,))
     text = (
         f"{_observation_text(observer)} is from the future: the first write of {show(value)}, by "
         f"process {first.process}, began only at {when(first)}"
     )
     writes = [call for call in key.writes if call.invoke is first]
-    return Finding("future-read", text, (observer, *writes))
+    return Diagnosis("future-read", text, (observer, *writes))
 
 
-def _find_overwritten(observer: Call, key: _Key) -> Finding | None:
+def _find_overwritten(observer: Call, key: _Key) -> Diagnosis | None:
     overwrite = key.find_overwrite(observer)
     if overwrite is None:
         return None
@@ -232,12 +232,12 @@ def _find_overwritten(observer: Call, key: _Key) -> Finding | None:
             f"{write} is lost: it was acknowledged at {ended_at}, yet {observation}, which began later "
             f"at {began_at}, found an older value, and nobody ever saw {value}"
         )
-        return Finding("lost-write", text, tuple(involved))
+        return Diagnosis("lost-write", text, tuple(involved))
     text = (
         f"{observation} is stale, or {write} is lost: that had finished at {ended_at}, {timing}, and "
         f"nobody ever saw {value}"
     )
-    return Finding("stale-read", text, tuple(involved))
+    return Diagnosis("stale-read", text, tuple(involved))
 
 
 def _is_lost(observer: Call, overwrite: _Overwrite, key: _Key) -> bool:
@@ -253,11 +253,13 @@ def _is_lost(observer: Call, overwrite: _Overwrite, key: _Key) -> bool:
     return was_read_again or not was_overwritten or observer.action[0] == "cas"
 
 
-def _stale_read(observer: Call, because: str, *involved: Call) -> Finding:
-    return Finding("stale-read", f"{_observation_text(observer)} is stale: {because}", involved)
+def _stale_read(observer: Call, because: str, *involved: Call) -> Diagnosis:
+    return Diagnosis(
+        "stale-read", f"{_observation_text(observer)} is stale: {because}", involved
+    )
 
 
-def _find_applied_twice(observer: Call, key: _Key) -> Finding | None:
+def _find_applied_twice(observer: Call, key: _Key) -> Diagnosis | None:
     """The only write of the value took effect before another write began, and again after that."""
     value = observer.action[1]
     origins = key.writers(value)
@@ -298,7 +300,9 @@ def _find_applied_twice(observer: Call, key: _Key) -> Finding | None:
         f"{first_read.invoke.process} read {show(value)} at {when(first_read.last)}, {replaced_text} "
         f"{when(last_write.last)}, and {_observation_text(observer)} saw it again"
     )
-    return Finding("write-applied-twice", text, (origins[0], first_read, last_write, observer))
+    return Diagnosis(
+        "write-applied-twice", text, (origins[0], first_read, last_write, observer)
+    )
 
 
 # --- violations that two or three calls prove -------------------------------------------------

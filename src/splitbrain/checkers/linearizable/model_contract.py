@@ -22,7 +22,7 @@ from splitbrain.checkers.linearizable.sequential_object import (
     reads_values,
 )
 from splitbrain.checkers.result_text import show
-from splitbrain.errors import BadOperation, RequestError, mistake_in, whose
+from splitbrain.errors import BadOperation, RequestError, describe_origin, mistake_in
 from splitbrain.history.history import Frozen, History, freeze
 from splitbrain.history.op import Op
 
@@ -42,7 +42,7 @@ def with_contract(model: Any) -> Model:
     missing_methods = [name for name in _RULES if not callable(getattr(model, name, None))]
     if missing_methods:
         raise TypeError(
-            f"{whose(model)} is no model, as it lacks {', '.join(missing_methods)}; derive it from "
+            f"{describe_origin(model)} is no model, as it lacks {', '.join(missing_methods)}; derive it from "
             "splitbrain.SequentialObject"
         )
     return model if type(model).__module__.startswith("splitbrain.") else _CheckedModel(model)
@@ -214,7 +214,7 @@ class _CheckedModel:
         self, method: str, invoke: Op | None, situation: Callable[[], str], problem: str
     ) -> RequestError:
         text = (
-            f"model {self.name}, {whose(self.inner)}, broke its contract in {method}{situation()}: "
+            f"model {self.name}, {describe_origin(self.inner)}, broke its contract in {method}{situation()}: "
             f"{problem}"
         )
         return RequestError(text) if invoke is None else BadOperation(invoke, text)

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import contextlib
 
-from splitbrain.cluster.bugs.base import CountedBug, Finding
+from splitbrain.cluster.bugs.base import CountedBug, Reproduction
 from splitbrain.cluster.client.backoff import RetryBudget
 from splitbrain.cluster.client.commit import Committer
 from splitbrain.cluster.client.txn_state import Dropped
@@ -23,7 +23,7 @@ class AckBeforePrimary(CountedBug, Committer):
     id = "P09"
     name = "ack-before-primary"
     anomalies = ("lost-write", "stale-read", "stale-snapshot", "lost-update")
-    finding = Finding(
+    finding = Reproduction(
         workload="bank",
         nemesis=("kill", "power"),
         harmless=("clock",),

@@ -10,14 +10,14 @@ Probe: writes that were acknowledged before their commit.
 
 from __future__ import annotations
 
-from splitbrain.cluster.bugs.base import Finding, RaftBug
+from splitbrain.cluster.bugs.base import RaftBug, Reproduction
 
 
 class AckOnAppend(RaftBug):
     id = "R25"
     name = "ack-on-append"
     anomalies = ("lost-write", "stale-read", "not-linearizable")
-    finding = Finding(nemesis=("partition",), harmless=("clock",), share=20)
+    finding = Reproduction(nemesis=("partition",), harmless=("clock",), share=20)
 
     def _await_round(self, index: int, context: bytes) -> None:
         """Reads wait for all acknowledged writes, so the bug has no effect while the leader lives."""

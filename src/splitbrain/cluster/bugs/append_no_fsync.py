@@ -11,7 +11,7 @@ Probe: acknowledgements sent while the entry was not durable.
 
 from __future__ import annotations
 
-from splitbrain.cluster.bugs.base import Finding, RaftBug
+from splitbrain.cluster.bugs.base import RaftBug, Reproduction
 from splitbrain.cluster.raft.types import MessageKind, Role
 
 
@@ -19,7 +19,7 @@ class AppendNoFsync(RaftBug):
     id = "R03"
     name = "append-no-fsync"
     anomalies = ("lost-write", "stale-read", "not-linearizable", "node-crash")
-    finding = Finding(nemesis=("power",), harmless=("kill",), share=20)
+    finding = Reproduction(nemesis=("power",), harmless=("kill",), share=20)
 
     def _send_append_ack(self, to: str, index: int) -> None:
         if index > self.log.stable:

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from functools import partial
 
-from splitbrain.cluster.bugs.base import Finding, PeerBug
+from splitbrain.cluster.bugs.base import PeerBug, Reproduction
 from splitbrain.cluster.raft.types import Snapshot
 from splitbrain.cluster.storage.logfile import Done
 from splitbrain.cluster.store.effects import SaveSnapshot
@@ -30,7 +30,7 @@ class ApplyNotAtomic(PeerBug):
         "replica-divergence",
         "write-applied-twice",
     )
-    finding = Finding(
+    finding = Reproduction(
         nemesis=("kill",),
         harmless=("clock",),
         options={

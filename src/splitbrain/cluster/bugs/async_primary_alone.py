@@ -10,7 +10,7 @@ Probe: transactions that were taken for committed without a check of their secon
 
 from __future__ import annotations
 
-from splitbrain.cluster.bugs.base import CountedBug, Finding
+from splitbrain.cluster.bugs.base import CountedBug, Reproduction
 from splitbrain.cluster.client.backoff import RetryBudget
 from splitbrain.cluster.client.resolver import Resolver, Status
 from splitbrain.cluster.messages.key_errors import LockInfo
@@ -26,7 +26,7 @@ class PrimaryAlone(CountedBug, Resolver):
         "wrong-total",
         "lost-update",
     )
-    finding = Finding(
+    finding = Reproduction(
         workload="bank",
         options={
             "commit-path": "async",

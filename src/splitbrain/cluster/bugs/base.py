@@ -91,7 +91,7 @@ UNSTABLE_SNAPSHOT = (
 """Anomalies that they report when a snapshot changes after it was read."""
 
 
-class Finding(msgspec.Struct, frozen=True, kw_only=True):
+class Reproduction(msgspec.Struct, frozen=True, kw_only=True):
     """The run that finds a bug, and the faults that must not reveal it.
 
     Attributes:
@@ -128,7 +128,7 @@ class SeededBug:
     id: ClassVar[str] = ""
     name: ClassVar[str] = ""
     anomalies: ClassVar[tuple[str, ...]] = ()
-    finding: ClassVar[Finding]
+    finding: ClassVar[Reproduction]
 
 
 class CountedBug(SeededBug):

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from typing import Any, ClassVar
 
-from splitbrain.cluster.bugs.base import CountedBug, Finding
+from splitbrain.cluster.bugs.base import CountedBug, Reproduction
 from splitbrain.cluster.client.raw import RawClient
 from splitbrain.cluster.messages import RawPut
 from splitbrain.errors import Definite, Undetermined
@@ -52,7 +52,7 @@ class BlindPutRetry(Resent):
     id = "C03"
     name = "blind-put-retry"
     anomalies = ("write-applied-twice", "stale-read", "lost-write", "not-linearizable")
-    finding = Finding(
+    finding = Reproduction(
         nemesis=("client-net",),
         harmless=("clock",),
         needs_fault=True,

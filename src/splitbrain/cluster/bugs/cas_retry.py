@@ -10,7 +10,7 @@ Probe: compare-and-swaps that were sent again.
 
 from __future__ import annotations
 
-from splitbrain.cluster.bugs.base import Finding
+from splitbrain.cluster.bugs.base import Reproduction
 from splitbrain.cluster.bugs.blind_put_retry import Resent
 from splitbrain.cluster.messages import RawCas
 
@@ -19,7 +19,7 @@ class CasRetry(Resent):
     id = "C04"
     name = "cas-retry"
     anomalies = ("failed-write-visible", "stale-read", "lost-write", "not-linearizable")
-    finding = Finding(
+    finding = Reproduction(
         workload="cas-register",
         nemesis=("client-net",),
         harmless=("clock",),

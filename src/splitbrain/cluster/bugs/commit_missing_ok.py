@@ -11,7 +11,7 @@ Probe: commits that found neither lock nor record.
 
 from __future__ import annotations
 
-from splitbrain.cluster.bugs.base import PARTIAL_COMMIT, Finding, MvccBug
+from splitbrain.cluster.bugs.base import PARTIAL_COMMIT, MvccBug, Reproduction
 from splitbrain.cluster.mvcc.view import Draft
 
 
@@ -19,7 +19,7 @@ class CommitMissingOk(MvccBug):
     id = "P30"
     name = "commit-missing-ok"
     anomalies = PARTIAL_COMMIT
-    finding = Finding(
+    finding = Reproduction(
         workload="bank",
         options={"commit-path": "2pc", "lock-ttl-ms": 20, "sim-delay-ms": 4},
         spec={"time_limit_s": 5.0},

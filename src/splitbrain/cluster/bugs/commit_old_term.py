@@ -17,8 +17,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from splitbrain.cluster.bugs.base import (
-    Finding,
     RaftBug,
+    Reproduction,
     Step,
     at,
     campaign,
@@ -63,7 +63,7 @@ class CommitOldTerm(RaftBug):
     id = "R04"
     name = "commit-old-term"
     anomalies = ("lost-write", "stale-read", "not-linearizable", "node-crash")
-    finding = Finding(
+    finding = Reproduction(
         harmless=("clock",),
         schedule=scenes(_figure_8, 10.0, 25.0, 40.0, 55.0),
         needs_fault=True,

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from typing import NoReturn
 
-from splitbrain.cluster.bugs.base import CountedBug, Finding
+from splitbrain.cluster.bugs.base import CountedBug, Reproduction
 from splitbrain.cluster.client.commit import Committer
 from splitbrain.errors import Definite
 
@@ -21,7 +21,7 @@ class CommitTimeoutIsFail(CountedBug, Committer):
     id = "C01"
     name = "commit-timeout-is-fail"
     anomalies = ("ghost-commit", "failed-write-visible", "aborted-read")
-    finding = Finding(
+    finding = Reproduction(
         workload="append",
         nemesis=("kill",),
         harmless=("clock",),

@@ -11,7 +11,7 @@ Probe: commits at a timestamp from before the locks.
 
 from __future__ import annotations
 
-from splitbrain.cluster.bugs.base import UNSTABLE_SNAPSHOT, CountedBug, Finding
+from splitbrain.cluster.bugs.base import UNSTABLE_SNAPSHOT, CountedBug, Reproduction
 from splitbrain.cluster.client.backoff import RetryBudget
 from splitbrain.cluster.client.commit import Committer
 
@@ -20,7 +20,7 @@ class CommitTsEarly(CountedBug, Committer):
     id = "P14"
     name = "commit-ts-early"
     anomalies = UNSTABLE_SNAPSHOT
-    finding = Finding(workload="bank", spec={"time_limit_s": 5.0}, share=20)
+    finding = Reproduction(workload="bank", spec={"time_limit_s": 5.0}, share=20)
 
     async def _prewrite_phase(self, budget: RetryBudget) -> bool:
         self._early_ts = await self.timestamp(budget)

@@ -10,7 +10,7 @@ Probe: locks of other transactions that were committed.
 
 from __future__ import annotations
 
-from splitbrain.cluster.bugs.base import Finding, MvccBug
+from splitbrain.cluster.bugs.base import MvccBug, Reproduction
 from splitbrain.cluster.mvcc.codec import Lock
 
 
@@ -18,7 +18,7 @@ class CommitWithoutLock(MvccBug):
     id = "P10"
     name = "commit-without-lock"
     anomalies = ("committed-and-rolled-back", "wrong-total", "lost-update")
-    finding = Finding(
+    finding = Reproduction(
         workload="bank",
         options={"commit-path": "2pc", "lock-ttl-ms": 20, "sim-delay-ms": 4},
         spec={"time_limit_s": 5.0},

@@ -15,8 +15,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from splitbrain.cluster.bugs.base import (
-    Finding,
     RaftBug,
+    Reproduction,
     SeededBug,
     Step,
     at,
@@ -61,7 +61,7 @@ class ConfOverlap(RaftBug):
     id = "R18"
     name = "conf-overlap"
     anomalies = ("lost-write", "stale-read", "not-linearizable", "node-crash")
-    finding = Finding(
+    finding = Reproduction(
         harmless=("clock",),
         schedule=scenes(_two_additions, 6.0),
         needs_fault=True,

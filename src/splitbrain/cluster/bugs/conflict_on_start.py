@@ -10,7 +10,7 @@ Probe: write conflicts that were not detected.
 
 from __future__ import annotations
 
-from splitbrain.cluster.bugs.base import Finding, MvccBug
+from splitbrain.cluster.bugs.base import MvccBug, Reproduction
 from splitbrain.cluster.mvcc.view import Draft, Fate, Version
 
 
@@ -18,7 +18,7 @@ class ConflictOnStart(MvccBug):
     id = "P02"
     name = "conflict-on-start"
     anomalies = ("lost-update", "write-overlap", "wrong-total")
-    finding = Finding(workload="bank", spec={"time_limit_s": 5.0}, share=20)
+    finding = Reproduction(workload="bank", spec={"time_limit_s": 5.0}, share=20)
 
     def _conflicts(
         self, draft: Draft, key: bytes, newest_version: Version, start_ts: int

@@ -14,14 +14,14 @@ Probe: appended writes that were answered with "not leader".
 
 from __future__ import annotations
 
-from splitbrain.cluster.bugs.base import Finding, PeerBug
+from splitbrain.cluster.bugs.base import PeerBug, Reproduction
 
 
 class DroppedProposalSaysNo(PeerBug):
     id = "R27"
     name = "dropped-proposal-says-no"
     anomalies = ("failed-write-visible", "write-applied-twice", "not-linearizable")
-    finding = Finding(
+    finding = Reproduction(
         nemesis=("transfer",),
         harmless=("clock",),
         needs_fault=True,

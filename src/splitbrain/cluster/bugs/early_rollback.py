@@ -9,7 +9,7 @@ Probe: transactions that were rolled back without a check.
 
 from __future__ import annotations
 
-from splitbrain.cluster.bugs.base import PARTIAL_COMMIT, CountedBug, Finding
+from splitbrain.cluster.bugs.base import PARTIAL_COMMIT, CountedBug, Reproduction
 from splitbrain.cluster.client.backoff import RetryBudget
 from splitbrain.cluster.client.resolver import Resolver, Status
 from splitbrain.cluster.messages.key_errors import LockInfo
@@ -19,7 +19,7 @@ class EarlyRollback(CountedBug, Resolver):
     id = "P06"
     name = "early-rollback"
     anomalies = PARTIAL_COMMIT
-    finding = Finding(
+    finding = Reproduction(
         workload="bank", options={"commit-path": "2pc"}, spec={"time_limit_s": 5.0}, share=20
     )
 

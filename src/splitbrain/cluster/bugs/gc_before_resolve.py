@@ -13,7 +13,7 @@ Probe: locks that the safe point has passed.
 
 from __future__ import annotations
 
-from splitbrain.cluster.bugs.base import PARTIAL_COMMIT, CountedBug, Finding, at
+from splitbrain.cluster.bugs.base import PARTIAL_COMMIT, CountedBug, Reproduction, at
 from splitbrain.cluster.client.gc import GarbageDriver
 
 
@@ -21,7 +21,7 @@ class GcBeforeResolve(CountedBug, GarbageDriver):
     id = "P33"
     name = "gc-before-resolve"
     anomalies = (*PARTIAL_COMMIT, "stale-read")
-    finding = Finding(
+    finding = Reproduction(
         workload="wr",
         harmless=("client-drop", "gc"),
         schedule=(

@@ -10,7 +10,7 @@ Probe: removed versions that were still needed.
 
 from __future__ import annotations
 
-from splitbrain.cluster.bugs.base import Finding, MvccBug
+from splitbrain.cluster.bugs.base import MvccBug, Reproduction
 from splitbrain.cluster.mvcc.view import Version
 
 
@@ -18,7 +18,7 @@ class GcEatsLatest(MvccBug):
     id = "P21"
     name = "gc-eats-latest"
     anomalies = ("half-transaction", "lost-write", "stale-snapshot")
-    finding = Finding(
+    finding = Reproduction(
         workload="append",
         nemesis=("gc",),
         harmless=("kill",),

@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from splitbrain.cluster.bugs.base import CountedBug, Finding
+from splitbrain.cluster.bugs.base import CountedBug, Reproduction
 from splitbrain.cluster.client.group_commit import Coordinator, Group, Member
 from splitbrain.cluster.client.txn import TxnClient
 
@@ -23,7 +23,7 @@ class GroupFailsAsOne(CountedBug, TxnClient):
     id = "C08"
     name = "group-fails-as-one"
     anomalies = ("ghost-commit", "failed-write-visible", "G1a")
-    finding = Finding(
+    finding = Reproduction(
         workload="append",
         options={"commit-path": "group"},
         spec={"time_limit_s": 5.0},

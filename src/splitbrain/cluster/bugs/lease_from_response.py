@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from splitbrain.cluster.bugs.base import Finding, RaftBug, Step, at, heal, scenes, transfer
+from splitbrain.cluster.bugs.base import RaftBug, Reproduction, Step, at, heal, scenes, transfer
 
 
 def _slow_answers(begin_s: float) -> Sequence[Step]:
@@ -38,7 +38,7 @@ class LeaseFromResponse(RaftBug):
     id = "R14"
     name = "lease-from-response"
     anomalies = ("stale-read", "lost-write", "not-linearizable", "write-applied-twice")
-    finding = Finding(
+    finding = Reproduction(
         harmless=("clock",),
         schedule=scenes(_slow_answers, 6.0, 12.0, 18.0),
         needs_fault=True,

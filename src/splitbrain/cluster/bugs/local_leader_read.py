@@ -10,7 +10,7 @@ Probe: reads served without a confirmed round.
 
 from __future__ import annotations
 
-from splitbrain.cluster.bugs.base import Finding, RaftBug
+from splitbrain.cluster.bugs.base import RaftBug, Reproduction
 from splitbrain.cluster.raft.types import ReadState
 
 
@@ -18,7 +18,7 @@ class LocalLeaderRead(RaftBug):
     id = "R10"
     name = "local-leader-read"
     anomalies = ("stale-read", "lost-write", "not-linearizable")
-    finding = Finding(
+    finding = Reproduction(
         nemesis=("partition",),
         harmless=("clock",),
         options={"op-timeout": 0.5, "read-share": 0.7},

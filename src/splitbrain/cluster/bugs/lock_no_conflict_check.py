@@ -10,14 +10,14 @@ Probe: locks granted over a newer commit.
 
 from __future__ import annotations
 
-from splitbrain.cluster.bugs.base import Finding, MvccBug
+from splitbrain.cluster.bugs.base import MvccBug, Reproduction
 
 
 class LockNoConflictCheck(MvccBug):
     id = "P24"
     name = "lock-no-conflict-check"
     anomalies = ("lost-update", "write-overlap", "wrong-total", "duplicate-value")
-    finding = Finding(
+    finding = Reproduction(
         workload="monotonic",
         options={"txn-mode": "pessimistic"},
         spec={"time_limit_s": 5.0},

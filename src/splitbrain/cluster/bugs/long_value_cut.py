@@ -13,7 +13,7 @@ from typing import Final
 
 import msgspec
 
-from splitbrain.cluster.bugs.base import Finding, MvccBug
+from splitbrain.cluster.bugs.base import MvccBug, Reproduction
 from splitbrain.cluster.messages.txn import Mutation
 from splitbrain.cluster.mvcc.codec import Lock
 from splitbrain.cluster.mvcc.service import PrewriteState
@@ -25,7 +25,7 @@ class LongValueCut(MvccBug):
     id = "P35"
     name = "long-value-cut"
     anomalies = ("garbage-read",)
-    finding = Finding(workload="append", spec={"time_limit_s": 5.0}, share=20)
+    finding = Reproduction(workload="append", spec={"time_limit_s": 5.0}, share=20)
 
     def _add_lock(
         self,

@@ -10,7 +10,7 @@ Probe: keys committed below a timestamp at which they had been read, at least.
 
 from __future__ import annotations
 
-from splitbrain.cluster.bugs.base import Finding, MvccBug
+from splitbrain.cluster.bugs.base import MvccBug, Reproduction
 from splitbrain.cluster.messages.txn import Mutation
 from splitbrain.cluster.mvcc.codec import Lock
 from splitbrain.cluster.mvcc.concurrency_manager import ConcurrencyManager
@@ -21,7 +21,7 @@ class MaxTsIgnored(MvccBug):
     id = "P34"
     name = "max-ts-ignored"
     anomalies = ("commit-below-read", "fractured-read", "wrong-total", "lost-update")
-    finding = Finding(
+    finding = Reproduction(
         workload="bank",
         options={"commit-path": "async", "read-share": 0.7, "sim-delay-ms": 4},
         spec={"time_limit_s": 5.0, "concurrency": 30, "rate_hz": 300.0},

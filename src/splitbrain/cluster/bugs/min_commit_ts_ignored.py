@@ -11,7 +11,7 @@ Probe: commits below ``min_commit_ts``.
 
 from __future__ import annotations
 
-from splitbrain.cluster.bugs.base import UNSTABLE_SNAPSHOT, Finding, MvccBug, at
+from splitbrain.cluster.bugs.base import UNSTABLE_SNAPSHOT, MvccBug, Reproduction, at
 from splitbrain.cluster.mvcc.codec import Lock
 
 
@@ -19,7 +19,7 @@ class MinCommitTsIgnored(MvccBug):
     id = "P13"
     name = "min-commit-ts-ignored"
     anomalies = UNSTABLE_SNAPSHOT
-    finding = Finding(
+    finding = Reproduction(
         workload="bank",
         harmless=("client-drop",),
         schedule=(

@@ -10,7 +10,7 @@ Probe: commit records that were ignored.
 
 from __future__ import annotations
 
-from splitbrain.cluster.bugs.base import PARTIAL_COMMIT, Finding, MvccBug
+from splitbrain.cluster.bugs.base import PARTIAL_COMMIT, MvccBug, Reproduction
 from splitbrain.cluster.mvcc.view import Draft, Fate
 
 
@@ -18,7 +18,7 @@ class MissingMeansRolledBack(MvccBug):
     id = "P12"
     name = "missing-primary-lock-means-rollback"
     anomalies = (*PARTIAL_COMMIT, "committed-and-rolled-back")
-    finding = Finding(
+    finding = Reproduction(
         workload="bank",
         options={"commit-path": "2pc", "lock-ttl-ms": 20, "sim-delay-ms": 4},
         spec={"time_limit_s": 5.0},

@@ -11,7 +11,7 @@ Probe: newer commits that were ignored.
 
 from __future__ import annotations
 
-from splitbrain.cluster.bugs.base import Finding, MvccBug
+from splitbrain.cluster.bugs.base import MvccBug, Reproduction
 from splitbrain.cluster.mvcc.view import Draft, Fate, Version
 
 
@@ -19,7 +19,7 @@ class NoConflictCheck(MvccBug):
     id = "P01"
     name = "no-conflict-check"
     anomalies = ("lost-update", "write-overlap", "wrong-total")
-    finding = Finding(workload="bank", spec={"time_limit_s": 5.0}, share=20)
+    finding = Reproduction(workload="bank", spec={"time_limit_s": 5.0}, share=20)
 
     def _conflicts(
         self, draft: Draft, key: bytes, newest_version: Version, start_ts: int

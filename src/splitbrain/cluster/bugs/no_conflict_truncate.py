@@ -13,7 +13,7 @@ Probe: entries that were kept in spite of another term.
 
 from __future__ import annotations
 
-from splitbrain.cluster.bugs.base import Finding, RaftBug
+from splitbrain.cluster.bugs.base import RaftBug, Reproduction
 from splitbrain.cluster.raft.types import Entry
 
 
@@ -21,7 +21,7 @@ class NoConflictTruncate(RaftBug):
     id = "R07"
     name = "no-conflict-truncate"
     anomalies = ("lost-write", "stale-read", "not-linearizable", "node-crash")
-    finding = Finding(
+    finding = Reproduction(
         nemesis=("partition",),
         harmless=("clock",),
         needs_fault=True,

@@ -13,7 +13,7 @@ Probe: writes that were applied to a region of another epoch.
 
 from __future__ import annotations
 
-from splitbrain.cluster.bugs.base import Finding, PeerBug
+from splitbrain.cluster.bugs.base import PeerBug, Reproduction
 from splitbrain.cluster.messages.region import Region
 from splitbrain.cluster.storage.commands import DataCommand
 
@@ -22,7 +22,7 @@ class NoEpochCheckAtApply(PeerBug):
     id = "R32"
     name = "no-epoch-check-at-apply"
     anomalies = ("lost-element", "lost-write", "half-transaction")
-    finding = Finding(
+    finding = Reproduction(
         workload="txn-set",
         nemesis=("split",),
         harmless=("clock",),

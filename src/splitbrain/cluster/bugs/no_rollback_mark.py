@@ -10,7 +10,7 @@ Probe: transactions that were taken for rolled back without a record.
 
 from __future__ import annotations
 
-from splitbrain.cluster.bugs.base import PARTIAL_COMMIT, Finding, MvccBug
+from splitbrain.cluster.bugs.base import PARTIAL_COMMIT, MvccBug, Reproduction
 from splitbrain.cluster.mvcc.view import Draft, Fate
 
 
@@ -18,7 +18,7 @@ class NoRollbackMark(MvccBug):
     id = "P07"
     name = "no-rollback-mark"
     anomalies = PARTIAL_COMMIT
-    finding = Finding(
+    finding = Reproduction(
         workload="bank",
         options={
             "split-keys": 4,

@@ -11,7 +11,7 @@ Probe: missing primaries that the resolver did not wait for.
 
 from __future__ import annotations
 
-from splitbrain.cluster.bugs.base import PARTIAL_COMMIT, CountedBug, Finding
+from splitbrain.cluster.bugs.base import PARTIAL_COMMIT, CountedBug, Reproduction
 from splitbrain.cluster.client.resolver import Resolver, Status
 from splitbrain.cluster.messages.key_errors import LockInfo
 
@@ -20,7 +20,7 @@ class NotFoundIsRollback(CountedBug, Resolver):
     id = "P31"
     name = "notfound-is-rollback"
     anomalies = PARTIAL_COMMIT
-    finding = Finding(
+    finding = Reproduction(
         workload="bank",
         options={"split-keys": 4, "sim-jitter-ms": 20, "answered-share": 0.5},
         spec={"time_limit_s": 10.0},

@@ -9,7 +9,7 @@ Probe: reads that were served like this.
 
 from __future__ import annotations
 
-from splitbrain.cluster.bugs.base import Finding, ReadsBug
+from splitbrain.cluster.bugs.base import ReadsBug, Reproduction
 from splitbrain.cluster.store.proposals import Waiter
 from splitbrain.cluster.store.replies import Request
 
@@ -18,7 +18,7 @@ class PlainFollowerRead(ReadsBug):
     id = "R36"
     name = "plain-follower-read"
     anomalies = ("stale-read", "lost-write", "not-linearizable")
-    finding = Finding(
+    finding = Reproduction(
         nemesis=("partition",),
         harmless=("clock",),
         options={"read-from": "follower", "slow-apply-ms": 0, "slow-commit-ms": 0},

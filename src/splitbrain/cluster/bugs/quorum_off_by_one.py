@@ -12,14 +12,14 @@ from __future__ import annotations
 
 from typing import ClassVar
 
-from splitbrain.cluster.bugs.base import Finding, RaftBug
+from splitbrain.cluster.bugs.base import RaftBug, Reproduction
 
 
 class QuorumOffByOne(RaftBug):
     id = "R16"
     name = "quorum-off-by-one"
     anomalies = ("lost-write", "stale-read", "not-linearizable", "node-crash")
-    finding = Finding(nemesis=("partition", "kill"), harmless=("clock",), share=20)
+    finding = Reproduction(nemesis=("partition", "kill"), harmless=("clock",), share=20)
 
     purposes: ClassVar[frozenset[str]] = frozenset({"commit", "contact"})
 

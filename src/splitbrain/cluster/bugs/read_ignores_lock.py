@@ -11,7 +11,7 @@ Probe: locks that were ignored.
 
 from __future__ import annotations
 
-from splitbrain.cluster.bugs.base import UNSTABLE_SNAPSHOT, Finding, MvccBug
+from splitbrain.cluster.bugs.base import UNSTABLE_SNAPSHOT, MvccBug, Reproduction
 from splitbrain.cluster.messages.region import Context
 from splitbrain.cluster.mvcc.codec import Lock
 
@@ -20,7 +20,7 @@ class ReadIgnoresLock(MvccBug):
     id = "P04"
     name = "read-ignores-lock"
     anomalies = UNSTABLE_SNAPSHOT
-    finding = Finding(
+    finding = Reproduction(
         workload="bank", options={"commit-path": "2pc"}, spec={"time_limit_s": 10.0}, share=20
     )
 

@@ -9,14 +9,14 @@ Probe: reads that began before the first commit of the term.
 
 from __future__ import annotations
 
-from splitbrain.cluster.bugs.base import Finding, RaftBug
+from splitbrain.cluster.bugs.base import RaftBug, Reproduction
 
 
 class ReadIndexBeforeNoop(RaftBug):
     id = "R12"
     name = "read-index-before-noop"
     anomalies = ("stale-read", "lost-write", "not-linearizable")
-    finding = Finding(
+    finding = Reproduction(
         nemesis=("kill",),
         harmless=("clock",),
         options={"op-timeout": 0.5, "slow-commit-ms": 1000, "sim-fsync-ms": 60},

@@ -9,7 +9,7 @@ Probe: reads served without a confirmed round.
 
 from __future__ import annotations
 
-from splitbrain.cluster.bugs.base import Finding, RaftBug
+from splitbrain.cluster.bugs.base import RaftBug, Reproduction
 from splitbrain.cluster.raft.types import ReadState
 
 
@@ -17,7 +17,7 @@ class ReadIndexNoQuorum(RaftBug):
     id = "R11"
     name = "read-index-no-quorum"
     anomalies = ("stale-read", "lost-write", "not-linearizable")
-    finding = Finding(
+    finding = Reproduction(
         nemesis=("partition",),
         harmless=("kill",),
         options={"op-timeout": 0.5, "read-share": 0.7},

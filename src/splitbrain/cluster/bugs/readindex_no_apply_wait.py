@@ -10,14 +10,14 @@ Probe: reads served below their index.
 
 from __future__ import annotations
 
-from splitbrain.cluster.bugs.base import Finding, ReadsBug
+from splitbrain.cluster.bugs.base import ReadsBug, Reproduction
 
 
 class ReadIndexNoApplyWait(ReadsBug):
     id = "R13"
     name = "readindex-no-apply-wait"
     anomalies = ("stale-read", "lost-write", "not-linearizable")
-    finding = Finding(
+    finding = Reproduction(
         nemesis=("transfer",),
         harmless=("clock",),
         options={"read-share": 0.7, "slow-apply-ms": 200},

@@ -10,7 +10,7 @@ Probe: parts read at another timestamp than the first.
 
 from __future__ import annotations
 
-from splitbrain.cluster.bugs.base import UNSTABLE_SNAPSHOT, Finding, SeededBug
+from splitbrain.cluster.bugs.base import UNSTABLE_SNAPSHOT, Reproduction, SeededBug
 from splitbrain.cluster.client.backoff import RetryBudget
 from splitbrain.cluster.client.snapshot import Snapshot
 
@@ -19,7 +19,7 @@ class ScanFreshTs(SeededBug, Snapshot):
     id = "P26"
     name = "scan-fresh-ts"
     anomalies = UNSTABLE_SNAPSHOT
-    finding = Finding(
+    finding = Reproduction(
         workload="bank", options={"split-keys": 4}, spec={"time_limit_s": 10.0}, share=20
     )
 

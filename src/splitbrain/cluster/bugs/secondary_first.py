@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import contextlib
 
-from splitbrain.cluster.bugs.base import PARTIAL_COMMIT, CountedBug, Finding
+from splitbrain.cluster.bugs.base import PARTIAL_COMMIT, CountedBug, Reproduction
 from splitbrain.cluster.client.backoff import RetryBudget
 from splitbrain.cluster.client.commit import Committer
 from splitbrain.errors import Definite
@@ -23,7 +23,7 @@ class SecondaryFirst(CountedBug, Committer):
     id = "P11"
     name = "secondary-first"
     anomalies = (*PARTIAL_COMMIT, "torn-commit")
-    finding = Finding(workload="bank", spec={"time_limit_s": 5.0}, share=20)
+    finding = Reproduction(workload="bank", spec={"time_limit_s": 5.0}, share=20)
 
     async def _second_phase(self, budget: RetryBudget) -> None:
         self._count()

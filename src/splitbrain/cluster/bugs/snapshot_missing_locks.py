@@ -12,7 +12,7 @@ Probe: locks that were left out.
 
 from __future__ import annotations
 
-from splitbrain.cluster.bugs.base import PARTIAL_COMMIT, Finding, PeerBug
+from splitbrain.cluster.bugs.base import PARTIAL_COMMIT, PeerBug, Reproduction
 from splitbrain.cluster.raft.types import Snapshot
 from splitbrain.cluster.storage.columns import Column, Columns
 from splitbrain.cluster.store.regions import RegionSnapshot, pack_snapshot
@@ -22,7 +22,7 @@ class SnapshotMissingLocks(PeerBug):
     id = "R22"
     name = "snapshot-missing-locks"
     anomalies = (*PARTIAL_COMMIT, "torn-commit")
-    finding = Finding(
+    finding = Reproduction(
         workload="bank",
         nemesis=("kill",),
         harmless=("clock",),

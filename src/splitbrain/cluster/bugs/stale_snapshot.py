@@ -14,7 +14,7 @@ Probe: older snapshots that were installed.
 
 from __future__ import annotations
 
-from splitbrain.cluster.bugs.base import Finding, RaftBug
+from splitbrain.cluster.bugs.base import RaftBug, Reproduction
 from splitbrain.cluster.raft.types import Message, SnapshotMeta
 
 
@@ -22,7 +22,7 @@ class StaleSnapshot(RaftBug):
     id = "R21"
     name = "stale-snapshot"
     anomalies = ("lost-write", "stale-read", "not-linearizable", "node-crash")
-    finding = Finding(
+    finding = Reproduction(
         nemesis=("duplication", "reordering"),
         harmless=("clock",),
         needs_fault=True,

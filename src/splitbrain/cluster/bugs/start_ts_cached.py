@@ -10,7 +10,7 @@ Probe: transactions that began at an old timestamp.
 
 from __future__ import annotations
 
-from splitbrain.cluster.bugs.base import CountedBug, Finding
+from splitbrain.cluster.bugs.base import CountedBug, Reproduction
 from splitbrain.cluster.client.txn import TxnClient
 
 _FRESH_NS = 200_000_000
@@ -20,7 +20,7 @@ class CachedStart(CountedBug, TxnClient):
     id = "C06"
     name = "start-ts-cached"
     anomalies = ("stale-snapshot", "stale-read")
-    finding = Finding(workload="bank", spec={"time_limit_s": 5.0}, share=20)
+    finding = Reproduction(workload="bank", spec={"time_limit_s": 5.0}, share=20)
 
     _last_ts = 0
 

@@ -11,7 +11,7 @@ Probe: reported timestamps that are not the commit's.
 
 from __future__ import annotations
 
-from splitbrain.cluster.bugs.base import CountedBug, Finding
+from splitbrain.cluster.bugs.base import CountedBug, Reproduction
 from splitbrain.cluster.client.backoff import RetryBudget
 from splitbrain.cluster.client.commit import Committer
 
@@ -20,7 +20,7 @@ class TellsLaterTs(CountedBug, Committer):
     id = "C07"
     name = "tells-later-ts"
     anomalies = ("commit-ts-mistold",)
-    finding = Finding(
+    finding = Reproduction(
         workload="append", options={"commit-path": "2pc"}, spec={"time_limit_s": 5.0}, share=20
     )
 

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from typing import NoReturn
 
-from splitbrain.cluster.bugs.base import CountedBug, Finding
+from splitbrain.cluster.bugs.base import CountedBug, Reproduction
 from splitbrain.cluster.client.outcome import Outcome
 from splitbrain.cluster.client.raw import RawClient
 from splitbrain.errors import Definite
@@ -24,7 +24,7 @@ class TimeoutIsFail(CountedBug, RawClient):
     id = "C01"
     name = "timeout-is-fail"
     anomalies = ("failed-write-visible", "not-linearizable")
-    finding = Finding(
+    finding = Reproduction(
         nemesis=("partition", "pause"), harmless=("clock",), needs_fault=True, share=19
     )
 

@@ -15,8 +15,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from splitbrain.cluster.bugs.base import (
-    Finding,
     RaftBug,
+    Reproduction,
     Step,
     at,
     campaign,
@@ -59,7 +59,7 @@ class TruncateOnMatch(RaftBug):
     id = "R08"
     name = "truncate-on-match"
     anomalies = ("lost-write", "stale-read", "not-linearizable", "node-crash")
-    finding = Finding(
+    finding = Reproduction(
         harmless=("clock",),
         schedule=(transfer(7.0, "n3"), *scenes(_late_append, 11.0, 18.0, 25.0)),
         needs_fault=True,

@@ -10,7 +10,7 @@ Probe: batches that reserved too few.
 
 from __future__ import annotations
 
-from splitbrain.cluster.bugs.base import CountedBug, Finding
+from splitbrain.cluster.bugs.base import CountedBug, Reproduction
 from splitbrain.cluster.pd.oracle import Tso
 
 
@@ -26,7 +26,7 @@ class BatchOverlap(CountedBug, Tso):
         "torn-commit",
         "lost-update",
     )
-    finding = Finding(
+    finding = Reproduction(
         workload="monotonic",
         options={"share-client": True},
         spec={"time_limit_s": 5.0, "concurrency": 40, "rate_hz": 400.0},

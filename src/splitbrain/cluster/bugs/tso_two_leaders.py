@@ -13,7 +13,7 @@ Probe: batches allocated without a majority.
 
 from __future__ import annotations
 
-from splitbrain.cluster.bugs.base import CountedBug, Finding
+from splitbrain.cluster.bugs.base import CountedBug, Reproduction
 from splitbrain.cluster.pd.oracle import Oracle
 
 
@@ -21,7 +21,7 @@ class TwoLeaders(CountedBug, Oracle):
     id = "T05"
     name = "tso-two-leaders"
     anomalies = ("timestamp-order", "stale-snapshot", "stale-read", "duplicate-value")
-    finding = Finding(
+    finding = Reproduction(
         workload="monotonic",
         nemesis=("partition",),
         harmless=("kill",),

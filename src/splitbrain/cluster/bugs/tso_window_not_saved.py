@@ -11,7 +11,7 @@ Probe: bounds that were used and not stored.
 
 from __future__ import annotations
 
-from splitbrain.cluster.bugs.base import CountedBug, Finding
+from splitbrain.cluster.bugs.base import CountedBug, Reproduction
 from splitbrain.cluster.pd.oracle import Oracle
 
 
@@ -27,7 +27,7 @@ class WindowNotSaved(CountedBug, Oracle):
         "torn-commit",
         "lost-update",
     )
-    finding = Finding(
+    finding = Reproduction(
         workload="monotonic",
         nemesis=("kill", "clock"),
         harmless=("kill",),

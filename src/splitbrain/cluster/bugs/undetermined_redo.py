@@ -10,7 +10,7 @@ Probe: transactions with an unknown outcome that were run again.
 
 from __future__ import annotations
 
-from splitbrain.cluster.bugs.base import CountedBug, Finding
+from splitbrain.cluster.bugs.base import CountedBug, Reproduction
 from splitbrain.cluster.client.options import TxnOptions
 from splitbrain.cluster.client.txn import TxnClient
 from splitbrain.errors import Undetermined
@@ -20,7 +20,7 @@ class UndeterminedRedo(CountedBug, TxnClient):
     id = "C02"
     name = "undetermined-redo"
     anomalies = ("foreign-commit", "ghost-commit", "write-applied-twice")
-    finding = Finding(
+    finding = Reproduction(
         workload="append",
         nemesis=("kill",),
         harmless=("clock",),

@@ -16,7 +16,16 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from splitbrain.cluster.bugs.base import Finding, RaftBug, Step, at, campaign, cut, heal, scenes
+from splitbrain.cluster.bugs.base import (
+    RaftBug,
+    Reproduction,
+    Step,
+    at,
+    campaign,
+    cut,
+    heal,
+    scenes,
+)
 from splitbrain.cluster.raft.types import Message, MessageKind
 
 
@@ -49,7 +58,7 @@ class VoteNotDurable(RaftBug):
     id = "R01"
     name = "vote-not-durable"
     anomalies = ("lost-write", "stale-read", "not-linearizable", "node-crash")
-    finding = Finding(
+    finding = Reproduction(
         harmless=("kill",),
         schedule=scenes(_twice_in_one_term, 3.0, 15.0, 27.0, 39.0),
         options={"election-timeouts": "n1=2,n2=4,n3=4"},

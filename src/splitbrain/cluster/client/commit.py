@@ -37,7 +37,7 @@ from typing import NoReturn
 
 import msgspec
 
-from splitbrain.cluster.client import places
+from splitbrain.cluster.client import coverage
 from splitbrain.cluster.client.backoff import RetryBudget
 from splitbrain.cluster.client.region_cache import RegionLocation
 from splitbrain.cluster.client.region_client import Delivery, RegionClient
@@ -138,7 +138,7 @@ class Committer:
     def _abort(self, code: str) -> None:
         """Roll back before the commit was sent, unless the transaction may already be committed."""
         if self._may_be_committed():
-            places.ROLLBACK_UNSAFE.reached()
+            coverage.ROLLBACK_UNSAFE.reached()
             codes = (d.undetermined_code for d in self._deliveries if d.undetermined_code)
             self._raise_undetermined(next(codes, code))
         any_undetermined = any(d.ever_undetermined for d in self._deliveries)
@@ -152,7 +152,7 @@ class Committer:
 
     def _raise_undetermined(self, code: str) -> NoReturn:
         """Called when the transaction may be committed, now or later."""
-        places.COMMIT_UNKNOWN.reached()
+        coverage.COMMIT_UNKNOWN.reached()
         raise Undetermined(code)
 
     async def timestamp(self, budget: RetryBudget) -> int:
@@ -182,7 +182,7 @@ class Committer:
         elif txn.path == "async" and all(reply.min_commit_ts for reply in replies):
             txn.commit_ts = max(reply.min_commit_ts for reply in replies)
         if self._decided_by_prewrite and not txn.commit_ts:  # a store fell back
-            places.PATH_FELL_BACK.reached()
+            coverage.PATH_FELL_BACK.reached()
             txn.path = "parallel"
         return bool(txn.commit_ts)
 
@@ -315,7 +315,7 @@ class Committer:
         # If the region was split meanwhile, one request cannot commit all keys.
         one_phase = txn.path == "one-phase" and len(keys) == len(self.keys)
         if txn.path == "one-phase" and not one_phase:
-            places.PATH_SPLIT.reached()
+            coverage.PATH_SPLIT.reached()
         return Prewrite(
             tuple(txn.mutations[key] for key in keys),
             txn.primary,
@@ -381,20 +381,20 @@ class Committer:
                 )
                 if reply.error is None:
                     if delivery.ever_undetermined:
-                        places.COMMIT_ANSWERED_LATER.reached()
+                        coverage.COMMIT_ANSWERED_LATER.reached()
                     break
                 if is_collected(reply.error):  # it was committed or rolled back before
                     self._raise_undetermined("collected")
                 if not isinstance(reply.error, CommitTsExpired):
                     self._cannot_commit = True
                     raise refusal(reply.error)
-                places.COMMIT_AGAIN_LATER.reached()
+                coverage.COMMIT_AGAIN_LATER.reached()
                 commit_ts = await self.timestamp(budget)
         except Definite as error:
             if delivery.undetermined_code:
                 self._raise_undetermined(delivery.undetermined_code)
             if not delivery.sent:
-                places.COMMIT_NEVER_SENT.reached()
+                coverage.COMMIT_NEVER_SENT.reached()
                 txn.commit_sent = False
                 self._abort(error.code)
             elif self._may_be_committed():  # in one phase, before it fell back to two

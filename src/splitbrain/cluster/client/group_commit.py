@@ -54,7 +54,7 @@ from collections.abc import Sequence
 
 import msgspec
 
-from splitbrain.cluster.client import places
+from splitbrain.cluster.client import coverage
 from splitbrain.cluster.client.backoff import RetryBudget
 from splitbrain.cluster.client.commit import Committer
 from splitbrain.cluster.client.options import TxnOptions
@@ -369,7 +369,7 @@ class Group:
 
     def _check_primary(self) -> None:
         if self._owner[self.txn.primary] in self._expelled:
-            places.GROUP_GIVEN_UP.reached()
+            coverage.GROUP_GIVEN_UP.reached()
             raise _GroupAborted
 
     async def _expel_conflicting(self, errors: Sequence[TxnError], budget: RetryBudget) -> None:
@@ -399,7 +399,7 @@ class Group:
 
     async def _expel(self, budget: RetryBudget) -> None:
         txn, committer = self.txn, self._committer
-        places.GROUP_EXPELS.reached()
+        coverage.GROUP_EXPELS.reached()
         await txn.reach_commit_step("before-expel")
         expelled_keys = [key for key in committer.keys if self._owner[key] in self._expelled]
         await gather_all(self._clean_up(key, budget.fork()) for key in expelled_keys)

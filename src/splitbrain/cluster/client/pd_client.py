@@ -16,7 +16,7 @@ import asyncio
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple, NoReturn
 
-from splitbrain.cluster.client import places
+from splitbrain.cluster.client import coverage
 from splitbrain.cluster.client.backoff import RetriesExhausted, Retry, RetryBudget, retry
 from splitbrain.cluster.client.region_cache import RegionCache
 from splitbrain.cluster.messages.pd import (
@@ -130,7 +130,7 @@ class PdClient:
         if isinstance(error, PdNotLeader) and error.leader in self._members:
             self._leader = error.leader
             return
-        places.PD_LOST.reached()
+        coverage.PD_LOST.reached()
         index = self._members.index(self._leader)
         self._leader = self._members[(index + 1) % len(self._members)]
         answer = await self._attempt(GetMembers(), budget.left_s("no-pd"))
@@ -169,7 +169,7 @@ class PdClient:
         try:
             reply = await self.ask(Tso(count), most_urgent.budget.fork())
         except RetriesExhausted as error:
-            places.TIMESTAMPS_LATE.reached()
+            coverage.TIMESTAMPS_LATE.reached()
             most_urgent.fail(error)
             self._waiters[:0] = [waiter for waiter in batch if waiter is not most_urgent]
             return

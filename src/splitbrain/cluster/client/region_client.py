@@ -41,7 +41,7 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from splitbrain.cluster.client import places
+from splitbrain.cluster.client import coverage
 from splitbrain.cluster.client.backoff import (
     REDIRECTS_MAX,
     Backoff,
@@ -312,7 +312,7 @@ class RegionClient:
                     await self.back_off_after_move(moves, region_budget)
                 groups = await self.keys_by_region(region_keys, region_budget)
                 if len(groups) > 1:
-                    places.KEYS_REGROUPED.reached()
+                    coverage.KEYS_REGROUPED.reached()
                     return await self.for_each_region(
                         region_keys, region_budget, operation, parallel=parallel
                     )
@@ -353,7 +353,7 @@ class RegionClient:
         async def attempt(left_s: float) -> Any:
             peer, store = self._choose_replica(state)
             if peer is None or store is None:  # PD may know better
-                places.NO_REPLICA.reached()
+                coverage.NO_REPLICA.reached()
                 self.cache.drop(state.location)
                 await budget.pause("rpc", state.error_code)
                 raise RegionMoved
@@ -548,7 +548,7 @@ class RegionClient:
                 r.id == cached_region.id and r.epoch.version < cached_region.epoch.version
                 for r in regions
             ):
-                places.STORE_BEHIND.reached()
+                coverage.STORE_BEHIND.reached()
                 return Retry(code, "region-miss")
             self.cache.on_region_error(
                 state.location, cause, peer.store_id, self.pacer.monotonic_ns()
@@ -557,7 +557,7 @@ class RegionClient:
                 await budget.pause("region-miss", code)
             raise RegionMoved
         elif isinstance(cause, errors.DataIsNotReady):
-            places.STALE_READ_EARLY.reached()
+            coverage.STALE_READ_EARLY.reached()
             state.read_from = "leader"
         elif isinstance(cause, errors.ServerIsBusy) and state.read_from != "leader":
             state.tried_peers.add(peer.id)
@@ -576,7 +576,7 @@ class RegionClient:
             return Retry("no-leader", "no-leader")
         state.redirects += 1
         if leader.id in state.tried_peers or state.redirects > REDIRECTS_MAX:
-            places.LEADERS_DISAGREE.reached()  # they name each other
+            coverage.LEADERS_DISAGREE.reached()  # they name each other
             state.redirects = 0
             state.tried_peers.clear()
             return Retry("no-leader", "no-leader")

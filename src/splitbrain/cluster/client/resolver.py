@@ -30,7 +30,7 @@ from collections.abc import Iterable, Sequence
 
 import msgspec
 
-from splitbrain.cluster.client import places
+from splitbrain.cluster.client import coverage
 from splitbrain.cluster.client.backoff import RetryBudget
 from splitbrain.cluster.client.region_cache import RegionLocation
 from splitbrain.cluster.client.region_client import RegionClient, gather_all
@@ -173,11 +173,11 @@ class Resolver:
                 status = self._missing_primary_status(lock, expired, now_ts)
                 if status is not None:
                     return status
-                places.PRIMARY_ROLLED_BACK.reached()
+                coverage.PRIMARY_ROLLED_BACK.reached()
                 rollback_if_not_exist = True
                 continue
             if isinstance(reply.error, PrimaryMismatch):
-                places.PRIMARY_OTHER.reached()
+                coverage.PRIMARY_OTHER.reached()
                 # The transaction has another primary by now, and does not need this lock any more.
                 return Status(undecided=lock.kind is LockKind.PESSIMISTIC, left_ms=lock.ttl_ms)
             if reply.error is not None:
@@ -243,14 +243,14 @@ class Resolver:
         commit_ts = primary.min_commit_ts
         for region_keys, reply in replies:
             if any(not lock.use_async_commit for lock in reply.locks):
-                places.ASYNC_FELL_BACK.reached()
+                coverage.ASYNC_FELL_BACK.reached()
                 return None
             if len(reply.locks) < len(region_keys):
                 if not reply.commit_ts:
-                    places.ASYNC_ROLLED_BACK.reached()
+                    coverage.ASYNC_ROLLED_BACK.reached()
                 return Status(final=True, commit_ts=reply.commit_ts, async_keys=all_keys)
             commit_ts = max(commit_ts, *(lock.min_commit_ts for lock in reply.locks))
-        places.ASYNC_COMMITTED.reached()
+        coverage.ASYNC_COMMITTED.reached()
         return Status(final=True, commit_ts=commit_ts, async_keys=all_keys)
 
     # -- resolving locks ---------------------------------------------------------------------

@@ -28,7 +28,7 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.cluster.client import places
+from splitbrain.cluster.client import coverage
 from splitbrain.cluster.client.backoff import RetryBudget
 from splitbrain.cluster.client.options import ReadFrom
 from splitbrain.cluster.client.region_cache import ABOVE_ALL_KEYS, RegionLocation, cut_scan
@@ -154,11 +154,11 @@ class Snapshot:
         wait_ms = 0
         for start_ts, status in statuses.items():
             if status.final and 0 < status.commit_ts <= self.version:
-                places.LOCK_READ_THROUGH.reached()
+                coverage.LOCK_READ_THROUGH.reached()
                 _remember(self._committed_locks, start_ts)
             elif status.final or status.pushed:
                 if status.pushed:
-                    places.LOCK_PASSED.reached()
+                    coverage.LOCK_PASSED.reached()
                 _remember(self._resolved_locks, start_ts)
             elif not status.undecided:
                 wait_ms = max(wait_ms, status.left_ms + 1)
@@ -204,5 +204,5 @@ class ScannedRange(msgspec.Struct, frozen=True):
         pairs = await reader.scan(self.start, self.end, len(self.keys) + 1, budget)
         for key, _ in pairs:
             if key not in self.keys:
-                places.SCANNED_KEY_APPEARED.reached()
+                coverage.SCANNED_KEY_APPEARED.reached()
                 raise Definite("write-conflict", f"{key!r} has appeared in a scanned range")

@@ -40,7 +40,7 @@ import functools
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import TypeVar
 
-from splitbrain.cluster.client import places
+from splitbrain.cluster.client import coverage
 from splitbrain.cluster.client.backoff import RetriesExhausted, RetryBudget
 from splitbrain.cluster.client.commit import Committer
 from splitbrain.cluster.client.group_commit import Coordinator
@@ -498,7 +498,7 @@ class Transaction:
             except _NewerCommit as conflict:
                 if not state.options.lock_newest:
                     raise Definite("write-conflict", "written since the start") from None
-                places.LOCK_RETRIED.reached()
+                coverage.LOCK_RETRIED.reached()
                 newest_commit_ts = conflict.commit_ts
                 continue
             except RetriesExhausted:
@@ -627,7 +627,7 @@ class Transaction:
         """Keep the locks alive until the transaction is over; remove them after its time limit."""
         await self._committer.keep_alive()
         if not (self._state.over or self._committing):  # else the committer handles it
-            places.TXN_EXPIRED.reached()
+            coverage.TXN_EXPIRED.reached()
             self._failure_code = "txn-timeout"  # the next operation raises this
             self._start_rollback()
 

@@ -1,4 +1,4 @@
-"""Invariants of transactions over all regions; see :mod:`splitbrain.env.places`.
+"""Invariants of transactions over all regions; see :mod:`splitbrain.env.coverage`.
 
 The simulator has a :class:`Database`, which gets every write as soon as the first replica has applied
 it, as if there were one store that never fails.  Each reply and each decision of the real stores is
@@ -57,7 +57,7 @@ from splitbrain.cluster.mvcc.codec import (
 )
 from splitbrain.cluster.mvcc.service import commit_ts_by_txn
 from splitbrain.cluster.storage.columns import Column, Write
-from splitbrain.env.places import Agreement, Condition, watched
+from splitbrain.env.coverage import Agreement, Condition, watched
 
 # -- invariants --------------------------------------------------------------------------------
 

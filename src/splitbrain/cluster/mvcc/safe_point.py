@@ -39,7 +39,7 @@ from splitbrain.cluster.messages.txn import (
     Scan,
     TxnAnswer,
 )
-from splitbrain.cluster.mvcc import places
+from splitbrain.cluster.mvcc import coverage
 from splitbrain.cluster.mvcc.codec import TS_MAX, WriteKind, decode_record, split_version
 from splitbrain.cluster.mvcc.view import Decision
 from splitbrain.cluster.storage.columns import Column, Write
@@ -66,7 +66,7 @@ def below_safe_point(request: object, safe_point: int) -> bool:
         return False
     is_below = request.version < min(safe_point, TS_MAX)
     if is_below:
-        places.READ_BELOW_SAFE_POINT.reached()
+        coverage.READ_BELOW_SAFE_POINT.reached()
     return is_below
 
 
@@ -74,7 +74,7 @@ def old_txn_reply(request: object, safe_point: int) -> TxnAnswer | None:
     """The reply to a lock request if its transaction began at or below the safe point; else None."""
     if not isinstance(request, Prewrite | PessimisticLock) or request.start_ts > safe_point:
         return None
-    places.WRITE_BELOW_SAFE_POINT.reached()
+    coverage.WRITE_BELOW_SAFE_POINT.reached()
     errors: tuple[TxnError, ...] = (collected_error(safe_point),)
     if isinstance(request, Prewrite):
         return PrewriteReply(errors=errors)
@@ -95,7 +95,7 @@ def drop_late_rollbacks(
         and isinstance(reply, CommitReply)
         and isinstance(reply.error, TxnLockNotFound)
     ):
-        places.COMMIT_BELOW_SAFE_POINT.reached()
+        coverage.COMMIT_BELOW_SAFE_POINT.reached()
         new_reply = msgspec.structs.replace(reply, error=collected_error(safe_point))
         return msgspec.structs.replace(decision, reply=new_reply), False
     writes = tuple(
@@ -103,7 +103,7 @@ def drop_late_rollbacks(
     )
     if len(writes) == len(decision.writes):
         return decision, False
-    places.ROLLBACK_BELOW_SAFE_POINT.reached()
+    coverage.ROLLBACK_BELOW_SAFE_POINT.reached()
     return msgspec.structs.replace(decision, writes=writes), True
 
 

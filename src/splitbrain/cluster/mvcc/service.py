@@ -86,7 +86,7 @@ from splitbrain.cluster.messages.txn import (
     TxnHeartBeat,
     TxnHeartBeatReply,
 )
-from splitbrain.cluster.mvcc import places
+from splitbrain.cluster.mvcc import coverage
 from splitbrain.cluster.mvcc.codec import (
     SHORT_VALUE_BYTES_MAX,
     TS_MAX,
@@ -142,10 +142,10 @@ LOCK_KIND = {
     MutationKind.LOCK: LockKind.LOCK,
 }
 CONFLICT_PLACES = {
-    ConflictReason.OPTIMISTIC: places.WRITE_CONFLICT,
-    ConflictReason.PESSIMISTIC_RETRY: places.LOCK_CONFLICT,
-    ConflictReason.SELF_ROLLED_BACK: places.PREWRITE_ROLLED_BACK,
-    ConflictReason.LAZY_UNIQUENESS_CHECK: places.LAZY_CONFLICT,
+    ConflictReason.OPTIMISTIC: coverage.WRITE_CONFLICT,
+    ConflictReason.PESSIMISTIC_RETRY: coverage.LOCK_CONFLICT,
+    ConflictReason.SELF_ROLLED_BACK: coverage.PREWRITE_ROLLED_BACK,
+    ConflictReason.LAZY_UNIQUENESS_CHECK: coverage.LAZY_CONFLICT,
 }
 NON_BLOCKING_KINDS = frozenset({LockKind.LOCK, LockKind.PESSIMISTIC})
 """Locks that never block a reader, or not before their key is prewritten."""
@@ -317,7 +317,7 @@ class Mvcc:
         reply = PessimisticLockReply(errors=(Locked(lock_info(key, lock)),))
         if request.wait_ms < 0:
             return Decision(reply)
-        places.LOCK_WAITS.reached()
+        coverage.LOCK_WAITS.reached()
         limit_ms = min(request.wait_ms or WAIT_LIMIT_MS, WAIT_LIMIT_MS)
         wait = Wait(
             decode_key(key), request.start_ts, lock.start_ts, request.is_first_lock, limit_ms
@@ -351,15 +351,15 @@ class Mvcc:
         )
         if lock is not None:
             if lock.kind is not LockKind.PESSIMISTIC:
-                places.LOCK_PREWRITTEN.reached()
+                coverage.LOCK_PREWRITTEN.reached()
                 raise Refused(Abort(f"LockTypeNotMatch: {decode_key(key)!r} is prewritten"))
             if must_be_absent and exists:  # the earlier lock request did not require that
                 raise Refused(AlreadyExist(decode_key(key)))
             if lock.for_update_ts < request.for_update_ts:
-                places.LOCK_RAISED.reached()
+                coverage.LOCK_RAISED.reached()
                 draft.put_lock(key, new_lock)
             elif lock.for_update_ts > request.for_update_ts:
-                places.LOCK_OUTDATED.reached()
+                coverage.LOCK_OUTDATED.reached()
             return
         newest_version = draft.newest_version(key)
         if newest_version is not None:
@@ -368,7 +368,7 @@ class Mvcc:
                 raise Refused(write_conflict(request, key, newest_version, reason))
             own_record = draft.newest_version(key, request.start_ts)
             if own_record is not None and own_record.rolls_back(request.start_ts):
-                places.LOCK_ROLLED_BACK.reached()
+                coverage.LOCK_ROLLED_BACK.reached()
                 txn_at_key = f"{request.start_ts} at {decode_key(key)!r}"
                 raise Refused(Abort(f"PessimisticLockRolledBack: {txn_at_key}"))
         if must_be_absent and exists:
@@ -389,7 +389,7 @@ class Mvcc:
             if lock is not None and self._rollback_removes(lock, request):
                 draft.unlock(key)
             elif lock is not None and lock.start_ts == request.start_ts:
-                places.UNLOCK_OUTDATED.reached()
+                coverage.UNLOCK_OUTDATED.reached()
         return PessimisticRollbackReply()
 
     def _rollback_removes(self, lock: Lock, request: PessimisticRollback) -> bool:
@@ -474,7 +474,7 @@ class Mvcc:
     def _raise_if_committed(self, state: PrewriteState, key: bytes) -> None:
         committed = state.draft.fate(key, state.request.start_ts).committed
         if committed is not None:
-            places.PREWRITE_COMMITTED.reached()
+            coverage.PREWRITE_COMMITTED.reached()
             raise AlreadyCommitted(committed.commit_ts)
 
     def _prewrite_key(
@@ -488,11 +488,11 @@ class Mvcc:
         if lock is not None:
             self._check_lock(request, position, action, key, lock)
             if lock.kind is not LockKind.PESSIMISTIC:  # a retry: the lock stays as it is
-                places.PREWRITE_REPEATED.reached()
+                coverage.PREWRITE_REPEATED.reached()
                 if state.path is CommitPath.ASYNC and lock.use_async_commit:
                     state.commit_ts = max(state.commit_ts, lock.min_commit_ts)
                 elif state.path is not CommitPath.TWO_PHASES:
-                    places.COMMIT_PATHS_MIXED.reached()
+                    coverage.COMMIT_PATHS_MIXED.reached()
                     state.fall_back()
                 return
         elif action is MUST_BE_LOCKED:
@@ -501,9 +501,9 @@ class Mvcc:
             # lock, with a lower for_update_ts, may have been lost, too.
             newest_version = draft.newest_version(key)
             if newest_version is not None and newest_version.commit_ts >= request.start_ts:
-                places.LOCK_LOST_WRITTEN.reached()
+                coverage.LOCK_LOST_WRITTEN.reached()
                 raise lock_not_found(key, f"written at {newest_version.commit_ts}")
-            places.LOCK_LOST.reached()
+            coverage.LOCK_LOST.reached()
         was_read = self._check_records(request, draft, key, mutation, action)
         if mutation.kind is CHECK_NOT_EXISTS:
             if state.path is not CommitPath.TWO_PHASES:
@@ -542,7 +542,7 @@ class Mvcc:
     ) -> None:
         if lock.start_ts != request.start_ts:
             if action is MUST_BE_LOCKED:
-                places.LOCK_LOST_TAKEN.reached()
+                coverage.LOCK_LOST_TAKEN.reached()
                 raise lock_not_found(key, "another's lock is there")
             info = lock_info(key, lock)
             if request.for_update_ts:  # TTL 0: the client must not wait for that lock
@@ -594,7 +594,7 @@ class Mvcc:
             reason = ConflictReason.LAZY_UNIQUENESS_CHECK if lazy else ConflictReason.OPTIMISTIC
             raise Refused(write_conflict(request, key, newest_version, reason))
         if mutation.kind in INSERT_KINDS and draft.visible_put(key) is not None:
-            places.INSERT_EXISTS.reached()
+            coverage.INSERT_EXISTS.reached()
             raise Refused(AlreadyExist(decode_key(key)))
         return True
 
@@ -663,11 +663,11 @@ class Mvcc:
         commit_ts = max(lowest_ts, lock.min_commit_ts)
         if request.max_commit_ts and commit_ts > request.max_commit_ts:
             self._raise_if_committed(state, key)  # not checked yet if the request skips checks
-            places.COMMIT_TS_TOO_HIGH.reached()
+            coverage.COMMIT_TS_TOO_HIGH.reached()
             state.fall_back()
             return lock
         if commit_ts > max(lock.min_commit_ts, lock.start_ts + 1, lock.for_update_ts + 1):
-            places.COMMIT_TS_PUSHED_BY_READ.reached()
+            coverage.COMMIT_TS_PUSHED_BY_READ.reached()
         state.commit_ts = max(state.commit_ts, commit_ts)
         lock = msgspec.structs.replace(lock, min_commit_ts=commit_ts)
         if state.path is CommitPath.ONE_PHASE:
@@ -733,19 +733,19 @@ class Mvcc:
         lock = draft.lock(key)
         if lock is None or not self._owns(lock, start_ts):
             if lock is not None:
-                places.COMMIT_MEETS_OTHER_LOCK.reached()
+                coverage.COMMIT_MEETS_OTHER_LOCK.reached()
             return self._commit_without_lock(draft, key, start_ts)
         if self._too_early(lock, commit_ts):
-            places.COMMIT_TOO_EARLY.reached()
+            coverage.COMMIT_TOO_EARLY.reached()
             raise Refused(
                 CommitTsExpired(decode_key(key), start_ts, commit_ts, lock.min_commit_ts)
             )
         draft.unlock(key)
         if lock.kind is LockKind.PESSIMISTIC:
-            places.COMMIT_NOT_PREWRITTEN.reached()
+            coverage.COMMIT_NOT_PREWRITTEN.reached()
             return 0
         if commit_ts in lock.rollback_ts:
-            places.COMMIT_OVER_ROLLBACK.reached()
+            coverage.COMMIT_OVER_ROLLBACK.reached()
         draft.put_commit(key, lock, start_ts, commit_ts)
         return commit_ts
 
@@ -760,9 +760,9 @@ class Mvcc:
         """The timestamp of an earlier commit; if there is none, the transaction was rolled back."""
         committed = draft.fate(key, start_ts).committed
         if committed is None:
-            places.COMMIT_ROLLED_BACK.reached()
+            coverage.COMMIT_ROLLED_BACK.reached()
             raise Refused(TxnLockNotFound(decode_key(key)))
-        places.COMMIT_REPEATED.reached()
+        coverage.COMMIT_REPEATED.reached()
         return committed.commit_ts
 
     # -- rollback --------------------------------------------------------------------------------
@@ -813,10 +813,10 @@ class Mvcc:
             return 0
         fate = draft.fate(key, start_ts)
         if fate.committed is not None:
-            places.ROLLBACK_COMMITTED.reached()
+            coverage.ROLLBACK_COMMITTED.reached()
             return fate.committed.commit_ts
         if not fate.rolled_back:
-            places.ROLLBACK_FIRST.reached()
+            coverage.ROLLBACK_FIRST.reached()
             self._mark_rolled_back(
                 draft, key, start_ts, fate, protect=protect, collapse=not protect
             )
@@ -859,7 +859,7 @@ class Mvcc:
             and other_lock.use_async_commit
             and other_lock.start_ts != start_ts >= other_lock.min_commit_ts
         ):
-            places.ROLLBACK_IN_LOCK.reached()
+            coverage.ROLLBACK_IN_LOCK.reached()
             new_lock = msgspec.structs.replace(
                 other_lock, rollback_ts=(*other_lock.rollback_ts, start_ts)
             )
@@ -875,7 +875,7 @@ class Mvcc:
         if fate.overlapped is None:
             record = WriteRecord(WriteKind.ROLLBACK, start_ts, protected=protect)
         elif protect:
-            places.ROLLBACK_OVERLAPS.reached()
+            coverage.ROLLBACK_OVERLAPS.reached()
             record = msgspec.structs.replace(
                 fate.overlapped, has_overlapped_rollback=True, gc_fence=fate.fence
             )
@@ -891,9 +891,9 @@ class Mvcc:
         if previous.record.kind is not WriteKind.ROLLBACK:
             return
         if previous.record.protected:
-            places.ROLLBACK_PROTECTED.reached()
+            coverage.ROLLBACK_PROTECTED.reached()
         else:
-            places.ROLLBACK_COLLAPSED.reached()
+            coverage.ROLLBACK_COLLAPSED.reached()
             draft.delete_record(key, previous.commit_ts)
 
     # -- the status of a transaction -------------------------------------------------------------
@@ -903,7 +903,7 @@ class Mvcc:
         key = encode_key(request.primary)
         lock = draft.lock(key)
         if lock is None or lock.start_ts != request.start_ts:
-            places.HEARTBEAT_LATE.reached()
+            coverage.HEARTBEAT_LATE.reached()
             raise Refused(TxnNotFound(request.start_ts, request.primary))
         if lock.ttl_ms < request.ttl_ms:
             lock = msgspec.structs.replace(lock, ttl_ms=request.ttl_ms)
@@ -927,19 +927,19 @@ class Mvcc:
             return self._status_without_lock(request, draft, key)
         if request.verify_is_primary and lock.primary != request.primary:
             if lock.kind is not LockKind.PESSIMISTIC or request.resolving_pessimistic_lock:
-                places.PRIMARY_MOVED.reached()
+                coverage.PRIMARY_MOVED.reached()
                 raise Refused(PrimaryMismatch(lock_info(key, lock)))
-            places.PRIMARY_LEFT_OVER.reached()
+            coverage.PRIMARY_LEFT_OVER.reached()
             draft.unlock(key)  # a leftover from before the transaction chose another primary
             return self._status_without_lock(request, draft, key)
         if lock.use_async_commit and not request.force_sync_commit:
             return CheckTxnStatusReply(lock.ttl_ms, lock=lock_info(key, lock))
         if self._expired(lock, request.current_ts):
             if request.resolving_pessimistic_lock and lock.kind is LockKind.PESSIMISTIC:
-                places.LOCK_EXPIRED_PESSIMISTIC.reached()
+                coverage.LOCK_EXPIRED_PESSIMISTIC.reached()
                 draft.unlock(key)
                 return CheckTxnStatusReply(action=Action.TTL_EXPIRE_PESSIMISTIC_ROLLBACK)
-            places.LOCK_EXPIRED.reached()
+            coverage.LOCK_EXPIRED.reached()
             self._drop_lock(draft, key, lock, collapse=True)
             return CheckTxnStatusReply(action=Action.TTL_EXPIRE_ROLLBACK)
         return self._alive_status(request, draft, key, lock)
@@ -954,7 +954,7 @@ class Mvcc:
         """
         caller_ts = request.caller_start_ts
         if lock.min_commit_ts != 0 and TS_MAX != caller_ts >= lock.min_commit_ts:
-            places.COMMIT_TS_PUSHED.reached()
+            coverage.COMMIT_TS_PUSHED.reached()
             min_commit_ts = max(caller_ts + 1, request.current_ts)
             lock = msgspec.structs.replace(lock, min_commit_ts=min_commit_ts)
             draft.put_lock(key, lock)
@@ -973,11 +973,11 @@ class Mvcc:
         if fate.rolled_back:
             return CheckTxnStatusReply()
         if not request.rollback_if_not_exist:
-            places.PRIMARY_NOT_YET.reached()
+            coverage.PRIMARY_NOT_YET.reached()
             raise Refused(TxnNotFound(request.lock_ts, request.primary))
         if request.resolving_pessimistic_lock:
             return CheckTxnStatusReply(action=Action.LOCK_NOT_EXIST_DO_NOTHING)
-        places.PRIMARY_MISSING.reached()
+        coverage.PRIMARY_MISSING.reached()
         self._mark_primary_rolled_back(draft, key, request.lock_ts, fate)
         return CheckTxnStatusReply(action=Action.LOCK_NOT_EXIST_ROLLBACK)
 
@@ -1008,10 +1008,10 @@ class Mvcc:
                 draft.unlock(key)
             fate = draft.fate(key, start_ts)
             if fate.committed is not None:
-                places.SECONDARY_COMMITTED.reached()
+                coverage.SECONDARY_COMMITTED.reached()
                 return CheckSecondaryLocksReply(commit_ts=fate.committed.commit_ts)
             if not fate.rolled_back:
-                places.SECONDARY_MISSING.reached()
+                coverage.SECONDARY_MISSING.reached()
                 self._mark_rolled_back(draft, key, start_ts, fate, protect=True, collapse=True)
             return CheckSecondaryLocksReply()
         return CheckSecondaryLocksReply(tuple(locks))
@@ -1031,7 +1031,7 @@ class Mvcc:
                     continue
                 start_ts, commit_ts = lock.start_ts, resolved_txns[lock.start_ts]
             if commit_ts:
-                places.RESOLVED_COMMIT.reached()
+                coverage.RESOLVED_COMMIT.reached()
                 self._commit_key(draft, key, start_ts, commit_ts)
             else:
                 self._roll_back(draft, key, start_ts, protect=False)
@@ -1111,7 +1111,7 @@ class Mvcc:
             locks = [(key, lock) for key, lock in found_locks if lock is not None]
         for key, lock in locks:
             if self._blocks(lock, key, request.version, request.context):
-                places.READ_BLOCKED_IN_MEMORY.reached()
+                coverage.READ_BLOCKED_IN_MEMORY.reached()
                 return Locked(lock_info(key, lock))
         return None
 
@@ -1203,7 +1203,7 @@ class Mvcc:
                     if self._keeps(version, safe_point):
                         continue
                 if record.protected:
-                    places.COLLECTED_PROTECTED.reached()
+                    coverage.COLLECTED_PROTECTED.reached()
                 draft.delete_record(key, version.commit_ts)
                 if record.kind is WriteKind.PUT and record.short_value is None:
                     draft.delete_value(key, record.start_ts)
@@ -1254,7 +1254,7 @@ def write_conflict(
     foreign_rollback = not newest_version.record.is_commit and not newest_version.rolls_back(
         request.start_ts
     )
-    (places.ROLLBACK_CONFLICT if foreign_rollback else CONFLICT_PLACES[reason]).reached()
+    (coverage.ROLLBACK_CONFLICT if foreign_rollback else CONFLICT_PLACES[reason]).reached()
     return WriteConflict(
         decode_key(key),
         request.start_ts,

@@ -25,7 +25,7 @@ import msgspec
 
 from splitbrain.cluster.messages.key_errors import LockKind, TxnError
 from splitbrain.cluster.messages.txn import HeldLock, HeldRecord, ListRecordsReply, TxnAnswer
-from splitbrain.cluster.mvcc import places
+from splitbrain.cluster.mvcc import coverage
 from splitbrain.cluster.mvcc.codec import (
     TS_MAX,
     Lock,
@@ -181,7 +181,7 @@ class View:
                 if version.record.kind is WriteKind.DELETE:
                     return None
                 if version.record.is_fenced(read_ts):
-                    places.READ_FENCED.reached()
+                    coverage.READ_FENCED.reached()
                     return None
                 return version
         return None

@@ -40,7 +40,7 @@ from splitbrain.cluster.messages.pd_types import (
     StoreState,
 )
 from splitbrain.cluster.messages.region import PeerRole
-from splitbrain.cluster.pd import places
+from splitbrain.cluster.pd import coverage
 from splitbrain.cluster.pd.config import PdConfig
 from splitbrain.cluster.pd.operator_builder import (
     AllocateIds,
@@ -63,7 +63,7 @@ from splitbrain.cluster.pd.schedulers import (
 )
 from splitbrain.cluster.pd.state import ChangeRequest, PdState
 from splitbrain.env import Transport
-from splitbrain.env.places import Mark
+from splitbrain.env.coverage import Mark
 
 # -- changes since a client's last request -----------------------------------------------------
 
@@ -222,7 +222,7 @@ class Cluster:
         previous = self.regions.get(region.id)
         result = self._put(info)
         if isinstance(result, Refused):
-            places.HEARTBEAT_STALE.reached()
+            coverage.HEARTBEAT_STALE.reached()
             return RegionHeartbeatReply(region.id, error=PdInvalid(result.reason))
         if previous is None or previous.region.epoch.version != region.epoch.version:
             self._range_changed_ns[region.id] = now_ns
@@ -252,7 +252,7 @@ class Cluster:
         if isinstance(result, Refused):
             return result
         if result.removed:
-            places.REGION_REPLACED.reached()
+            coverage.REGION_REPLACED.reached()
         for region_id in result.removed:
             self.regions_to_save.pop(region_id, None)
             self.operators.on_region_removed(region_id)
@@ -307,7 +307,7 @@ class Cluster:
         if not self.is_bootstrapped:
             return []
         if not self._is_prepared(now_ns):
-            places.TOO_EARLY.reached()
+            coverage.TOO_EARLY.reached()
             return []
         view = self.view(now_ns, allocate_ids)
         for info in list(self.regions):
@@ -400,7 +400,7 @@ class Cluster:
             and self._is_empty(store.id, view.now_ns)
         ]
         if changes:
-            places.STORE_EMPTIED.reached()
+            coverage.STORE_EMPTIED.reached()
         return changes
 
     def _is_empty(self, store_id: int, now_ns: int) -> bool:

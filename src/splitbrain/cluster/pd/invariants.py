@@ -1,4 +1,4 @@
-"""Invariants of the placement driver's members; see :mod:`splitbrain.env.places`."""
+"""Invariants of the placement driver's members; see :mod:`splitbrain.env.coverage`."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from collections.abc import Iterable
 
 from splitbrain.cluster.pd.state import PdState
 from splitbrain.cluster.raft.invariants import GroupInvariants
-from splitbrain.env.places import Agreement, Condition, Frontier, Succession, watched
+from splitbrain.env.coverage import Agreement, Condition, Frontier, Succession, watched
 
 RAFT = GroupInvariants("pd-", "the placement driver")
 ENTRY = Agreement(

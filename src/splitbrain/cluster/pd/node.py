@@ -30,7 +30,7 @@ from splitbrain.cluster.messages.pd_types import (
     SplitIds,
     StoreState,
 )
-from splitbrain.cluster.pd import invariants, places
+from splitbrain.cluster.pd import coverage, invariants
 from splitbrain.cluster.pd.cluster import PD_MESSAGES, QUERIES, Cluster, Waiting, answer_query
 from splitbrain.cluster.pd.config import PdConfig
 from splitbrain.cluster.pd.control import LEADER_VERBS, run_verb
@@ -298,7 +298,7 @@ class PdNode:
         if call is not None:
             call.answer(outcome)
         for overwritten_call in calls.values():
-            places.CHANGE_OVERWRITTEN.reached()
+            coverage.CHANGE_OVERWRITTEN.reached()
             overwritten_call.refuse(PdNotLeader(self._group.leader))
         self._answer_watchers()
 
@@ -306,7 +306,7 @@ class PdNode:
         """A snapshot has replaced entries up to ``index``: the outcome of their requests is unknown."""
         for position in sorted(each for each in self._pending_changes if each <= index):
             for call in self._pending_changes.pop(position).values():
-                places.CHANGE_SKIPPED.reached()
+                coverage.CHANGE_SKIPPED.reached()
                 call.refuse(PdUndetermined())
 
     # -- leadership ------------------------------------------------------------------------------

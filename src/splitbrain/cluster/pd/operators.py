@@ -38,7 +38,7 @@ from splitbrain.cluster.messages.pd_types import (
     StepTransferLeader,
 )
 from splitbrain.cluster.messages.region import Epoch, Peer, PeerRole, Region
-from splitbrain.cluster.pd import places
+from splitbrain.cluster.pd import coverage
 from splitbrain.cluster.pd.config import PdConfig
 from splitbrain.cluster.pd.regions import RegionInfo
 
@@ -253,7 +253,7 @@ class MergeInto(Goal, frozen=True):
 # -- operators ---------------------------------------------------------------------------------
 
 
-_OUTCOME_PLACES = {"timeout": places.OPERATOR_TIMEOUT, "stale": places.OPERATOR_STALE}
+_OUTCOME_PLACES = {"timeout": coverage.OPERATOR_TIMEOUT, "stale": coverage.OPERATOR_STALE}
 START_HEARTBEATS = 3
 """An operator times out if it has not started after this many heartbeat intervals."""
 
@@ -386,7 +386,7 @@ class Operators:
         if running is not None:
             if running.operator.kind >= operator.kind:
                 return False
-            places.OPERATOR_REPLACED.reached()
+            coverage.OPERATOR_REPLACED.reached()
             self._end(running, "replaced")
         self._running[operator.region_id] = _Running(operator, now_ns + self._start_timeout_ns)
         return True
@@ -442,7 +442,7 @@ class Operators:
         if running.sent_ns is not None:
             if now_ns - running.sent_ns < self._config.ns(self._config.resend_s):
                 return None
-            places.OPERATOR_REPEATED.reached()
+            coverage.OPERATOR_REPEATED.reached()
         running.sent_ns = now_ns
         return goal.step(info)
 

@@ -17,7 +17,7 @@ from collections.abc import Callable
 from splitbrain.cluster.failpoints import FailPoints
 from splitbrain.cluster.messages.pd import TsoReply
 from splitbrain.cluster.messages.pd_types import MAX_LOGICAL, PdInvalid, PdNotLeader
-from splitbrain.cluster.pd import invariants, places
+from splitbrain.cluster.pd import coverage, invariants
 from splitbrain.cluster.pd.cluster import Waiting
 from splitbrain.cluster.pd.group import Group
 from splitbrain.cluster.pd.state import SaveWindow
@@ -80,9 +80,9 @@ class Tso:
     def start(self, saved_ms: int, wall_ms: int, monotonic_ns: int) -> None:
         """This node leads now; all earlier timestamps are below ``saved_ms``."""
         self.is_leader = True
-        places.LEADS.reached()
+        coverage.LEADS.reached()
         if wall_ms < saved_ms:
-            places.CLOCK_BEHIND.reached()
+            coverage.CLOCK_BEHIND.reached()
         self._physical = self._base_ms = max(saved_ms, wall_ms)
         self._base_ns = monotonic_ns
         self._logical = 0
@@ -103,7 +103,7 @@ class Tso:
 
     def on_save_failed(self) -> None:
         """The last bound could not be proposed: return it again."""
-        places.WINDOW_NOT_SAVED.reached()
+        coverage.WINDOW_NOT_SAVED.reached()
         self._requested_ms = self._saved_ms
 
     def on_saved(self, until_ms: int) -> None:
@@ -133,11 +133,11 @@ class Tso:
         if time_ms > self._physical:
             self._physical, self._logical = time_ms, 0
         if self._logical + count > MAX_LOGICAL:
-            places.LOGICAL_FULL.reached()
+            coverage.LOGICAL_FULL.reached()
             # Go a millisecond ahead of the clock, which will catch up.
             self._physical, self._logical = self._physical + 1, 0
         if self._physical >= self._saved_ms:
-            places.WINDOW_USED_UP.reached()
+            coverage.WINDOW_USED_UP.reached()
             return None
         return self._physical, self._reserve(count)
 
@@ -226,7 +226,7 @@ class Oracle:
         back_ms = 0 if self._wall_ahead_ms is None else self._wall_ahead_ms - wall_ahead_ms
         self._wall_ahead_ms = wall_ahead_ms
         if back_ms >= SET_BACK_MS:
-            places.CLOCK_SET_BACK.reached()
+            coverage.CLOCK_SET_BACK.reached()
             text = f"pd: this node's clock was set back by {back_ms / 1000:.1f} s"
             self._log.warn("clock-back", f"{text}; timestamps go on from the last")
 
@@ -246,7 +246,7 @@ class Oracle:
         self._confirmed_calls.clear()
         self._tso.stop()
         if calls:
-            places.DEPOSED_WAITING.reached()
+            coverage.DEPOSED_WAITING.reached()
         for call in calls:
             call.refuse(PdNotLeader(self._group.leader))
 
@@ -312,7 +312,7 @@ class Oracle:
                 call.answer(TsoReply(*last, count, number=call.request.number))
                 self._report(call, physical, *clocks)
             else:
-                places.CONFIRMED_TOO_LATE.reached()
+                coverage.CONFIRMED_TOO_LATE.reached()
                 call.refuse(self._group.not_leader_error())
 
     def _report(self, call: Waiting, physical_ms: int, wall_ms: int, now_ns: int) -> None:

@@ -27,7 +27,7 @@ from collections.abc import Callable, Iterable
 
 from splitbrain.cluster.messages.pd_types import StoreState
 from splitbrain.cluster.messages.region import Peer, PeerRole
-from splitbrain.cluster.pd import places
+from splitbrain.cluster.pd import coverage
 from splitbrain.cluster.pd.operator_builder import (
     ClusterView,
     Liveness,
@@ -275,7 +275,7 @@ def check(view: ClusterView, info: RegionInfo) -> Operator | None:
 
 
 def _leave_joint(view: ClusterView, info: RegionInfo) -> Operator | None:
-    places.JOINT_LEFT_BEHIND.reached()
+    coverage.JOINT_LEFT_BEHIND.reached()
     region, goals = info.region, list[Goal]()
     leader_peer = region.peer_on(info.leader_store)
     if leader_peer is not None and leader_peer.role is PeerRole.DEMOTING_VOTER:
@@ -316,7 +316,7 @@ def _remove_or_replace(
     to = view.best_target(info, others)
     if to is None:
         return None
-    places.PEER_REPLACED.reached()
+    coverage.PEER_REPLACED.reached()
     return replace_peer(view, name, REPLICA, info, current_peer, to)
 
 

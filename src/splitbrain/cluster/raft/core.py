@@ -47,7 +47,7 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.cluster.raft import places
+from splitbrain.cluster.raft import coverage
 from splitbrain.cluster.raft.log import RaftLog
 from splitbrain.cluster.raft.progress import Flow, Progress
 from splitbrain.cluster.raft.types import (
@@ -176,7 +176,7 @@ class Raft:
         self._sent_rounds: deque[tuple[int, int]] = deque()
         self._lease_until_ns = 0
         if self._pending_reads:
-            places.READS_DROPPED.reached()
+            coverage.READS_DROPPED.reached()
         self._dropped_reads += tuple(context for _, _, context in self._pending_reads)
         self._pending_reads.clear()
 
@@ -251,7 +251,7 @@ class Raft:
             return False
         if kind is VOTE or kind is PRE_VOTE:
             if not message.transfer and self.in_lease():
-                places.VOTE_IN_LEASE.reached()
+                coverage.VOTE_IN_LEASE.reached()
                 return False
             if kind is PRE_VOTE:
                 return True
@@ -259,9 +259,9 @@ class Raft:
             return True
         is_from_leader = kind is APPEND or kind is HEARTBEAT or kind is SNAPSHOT
         if self.role is LEADER:
-            places.DEPOSED.reached()
+            coverage.DEPOSED.reached()
             if self.log.commit < self.log.last:
-                places.DEPOSED_UNCOMMITTED.reached()
+                coverage.DEPOSED_UNCOMMITTED.reached()
         self._become_follower(message.term, message.sender if is_from_leader else "")
         return True
 
@@ -274,7 +274,7 @@ class Raft:
         """
         kind = message.kind
         if kind is APPEND or kind is HEARTBEAT:
-            places.OLD_LEADER.reached()
+            coverage.OLD_LEADER.reached()
             if self.config.check_quorum or self.config.pre_vote:
                 self._send(APPEND_REPLY, message.sender)
         elif kind is PRE_VOTE:
@@ -319,9 +319,9 @@ class Raft:
         if self.config.lease_reads and self.in_lease():
             return False
         if self.role is Role.CANDIDATE:
-            places.CANDIDATE_AGAIN.reached()
+            coverage.CANDIDATE_AGAIN.reached()
         if self.config.pre_vote:
-            places.PRE_VOTE.reached()
+            coverage.PRE_VOTE.reached()
             # Request votes without raising the term, because that would depose a leader.
             self._reset(self.term)
             self.role = Role.PRE_CANDIDATE
@@ -342,7 +342,7 @@ class Raft:
             return False
         unapplied_entries = log.entries[log.applied - log.offset : log.commit - log.offset]
         if any(entry.kind is EntryKind.CONF for entry in unapplied_entries):
-            places.CANNOT_CAMPAIGN.reached()
+            coverage.CANNOT_CAMPAIGN.reached()
             return False
         return True
 
@@ -354,7 +354,7 @@ class Raft:
         self._reset(self.term + 1)
         self.vote = self.node
         self.role = Role.CANDIDATE
-        places.CANDIDATE.reached()
+        coverage.CANDIDATE.reached()
         self._request_votes(VOTE, self.term, transfer=transfer)
 
     def _request_votes(self, kind: MessageKind, term: int, *, transfer: bool = False) -> None:
@@ -380,18 +380,18 @@ class Raft:
         up_to_date = self.accepts_log(message.log_term, message.log_index)
         if not can_vote or hears_leader or not up_to_date:
             if not is_pre_vote and self.vote not in ("", sender):
-                places.VOTE_TAKEN.reached()
+                coverage.VOTE_TAKEN.reached()
                 if message.term == self._restored_term:
-                    places.VOTED_BEFORE_RESTART.reached()
+                    coverage.VOTED_BEFORE_RESTART.reached()
             elif not up_to_date:
-                places.VOTE_LOG_BEHIND.reached()
+                coverage.VOTE_LOG_BEHIND.reached()
             self._refuse_vote(message)
         elif is_pre_vote:
             self._messages.append(Message(PRE_VOTE_REPLY, self.node, sender, message.term))
         else:
-            places.VOTED.reached()
+            coverage.VOTED.reached()
             if message.transfer and self.in_lease():
-                places.TRANSFER_IN_LEASE.reached()
+                coverage.TRANSFER_IN_LEASE.reached()
             self.vote = sender
             self.election_elapsed = 0
             self._send_vote_grant(message)
@@ -436,7 +436,7 @@ class Raft:
         if counts:
             self._count_vote(message.sender, granted=not message.reject)
         elif not message.reject:
-            places.VOTE_LATE.reached()
+            coverage.VOTE_LATE.reached()
 
     def _count_vote(self, voter: str, *, granted: bool) -> None:
         """Count the first reply of each voter.
@@ -453,18 +453,18 @@ class Raft:
             yes = sum(votes.get(name, False) for name in half)
             no = sum(not votes.get(name, True) for name in half)
             if no > len(half) - quorum:
-                places.ELECTION_LOST.reached()
+                coverage.ELECTION_LOST.reached()
                 self._become_follower(self.term, "")
                 return
             won = won and yes >= quorum
             if yes >= quorum and not won:
-                places.JOINT_HALF_WON.reached()
+                coverage.JOINT_HALF_WON.reached()
         if not won:
             return
         if self.role is Role.PRE_CANDIDATE:
             self._start_election()
         else:
-            places.ELECTED.reached()
+            coverage.ELECTED.reached()
             self._become_leader()
 
     # -- check-quorum and leader transfer: dissertation, 6.2 and 3.10 ----------------------------
@@ -477,11 +477,11 @@ class Raft:
         periods: it may be lost.
         """
         if self.transferee:
-            places.TRANSFER_CANCELLED.reached()
+            coverage.TRANSFER_CANCELLED.reached()
         self.transferee = ""
         self._transfer_sent = False
         if self.config.check_quorum and not self._majority_value("contact", _ACTIVE):
-            places.QUORUM_LOST.reached()
+            coverage.QUORUM_LOST.reached()
             self._become_follower(self.term, "")
             return False
         self._advance_commit()  # starts the transfer again if the commit waits for a successor
@@ -490,7 +490,7 @@ class Raft:
             if peer.flow is Flow.SNAPSHOT:
                 peer.snapshot_periods += 1
                 if peer.snapshot_periods >= 2:
-                    places.SNAPSHOT_LOST.reached()
+                    coverage.SNAPSHOT_LOST.reached()
                     peer.pending_snapshot = 0
                     peer.probe()
         return True
@@ -511,12 +511,12 @@ class Raft:
             return False
         if to == self.transferee:
             return True
-        places.TRANSFER_ASKED.reached()
+        coverage.TRANSFER_ASKED.reached()
         self.transferee = to
         self._transfer_sent = False
         self.election_elapsed = 0
         if progress.match < self.log.last:
-            places.TRANSFER_LAGS.reached()
+            coverage.TRANSFER_LAGS.reached()
             self._send_append(to, progress, send_if_empty=False)
         else:
             self._hand_over(progress)
@@ -527,16 +527,16 @@ class Raft:
         if progress.match == self.log.last and not self._transfer_sent:
             self._transfer_sent = self._lease_over = True
             self._lease_until_ns = 0
-            places.TRANSFER_SENT.reached()
+            coverage.TRANSFER_SENT.reached()
             self._send(TIMEOUT_NOW, self.transferee)
 
     def _on_timeout_now(self) -> None:
         """Campaign without pre-vote; with ``transfer`` set, voters grant it despite the lease."""
         if self.role is FOLLOWER and self._may_campaign():
-            places.TRANSFER_RECEIVED.reached()
+            coverage.TRANSFER_RECEIVED.reached()
             self._start_election(transfer=True)
         else:
-            places.TRANSFER_IN_VAIN.reached()
+            coverage.TRANSFER_IN_VAIN.reached()
 
     # -- the log, on a leader: the paper, 5.3 and 5.4 --------------------------------------------
 
@@ -560,7 +560,9 @@ class Raft:
         ):
             if self.role is LEADER:
                 refusal = (
-                    places.TRANSFER_REFUSES if self.transferee else places.TOO_MUCH_UNCOMMITTED
+                    coverage.TRANSFER_REFUSES
+                    if self.transferee
+                    else coverage.TOO_MUCH_UNCOMMITTED
                 )
                 refusal.reached()
             return None
@@ -628,10 +630,10 @@ class Raft:
         if not progress.active or snapshot is None:
             return
         if to not in snapshot.meta.members:
-            places.SNAPSHOT_TOO_OLD.reached()
+            coverage.SNAPSHOT_TOO_OLD.reached()
             self.snapshot_wanted = True
             return
-        places.SNAPSHOT_SENT.reached()
+        coverage.SNAPSHOT_SENT.reached()
         self._messages.append(Message(SNAPSHOT, self.node, to, self.term, snapshot=snapshot))
         progress.wait_for_snapshot(snapshot.meta.index)
 
@@ -683,7 +685,7 @@ class Raft:
         if index <= log.commit:
             return
         if not self._may_commit(index):
-            places.OLD_TERM_ON_MAJORITY.reached()
+            coverage.OLD_TERM_ON_MAJORITY.reached()
         elif log.commit >= self.pending_conf_index or self._may_commit_changes(index):
             self._commit(index)
 
@@ -757,7 +759,7 @@ class Raft:
             return
         log, prev_index = self.log, message.log_index
         if prev_index < log.commit:
-            places.APPEND_OLD.reached()
+            coverage.APPEND_OLD.reached()
             log.check_committed(prev_index, message.log_term, message.entries)
             self._send_append_ack(sender, log.commit)
         elif log.term(prev_index) == message.log_term:
@@ -767,7 +769,7 @@ class Raft:
             self._send_append_ack(sender, last_new_index)
         else:
             log.check_committed(prev_index, message.log_term, ())
-            places.LOGS_DIFFER.reached()
+            coverage.LOGS_DIFFER.reached()
             # Refuse it, and say up to where the logs may agree.
             hint_index, hint_term = log.find_conflict_by_term(prev_index, message.log_term)
             self._messages.append(
@@ -798,15 +800,15 @@ class Raft:
                 log.extend(entries[position:])
                 return
         if entries and entries[-1].index < log.last:
-            places.APPEND_INSIDE.reached()
+            coverage.APPEND_INSIDE.reached()
 
     def _note_truncation(self, first: int) -> None:
         log = self.log
-        places.TRUNCATED.reached()
+        coverage.TRUNCATED.reached()
         if first <= log.stable:
-            places.TRUNCATED_DURABLE.reached()
+            coverage.TRUNCATED_DURABLE.reached()
         if any(entry.kind is EntryKind.CONF for entry in log.entries[first - log.offset - 1 :]):
-            places.TRUNCATED_CONF.reached()
+            coverage.TRUNCATED_CONF.reached()
 
     def _send_append_ack(self, to: str, index: int) -> None:
         """Acknowledge that everything up to ``index`` is durable here, and equal to the leader's log.
@@ -825,20 +827,20 @@ class Raft:
         log, meta = self.log, snapshot.meta
         if self._wants_snapshot(meta) and self.node in meta.members:
             if self._log_has(meta):
-                places.SNAPSHOT_NEEDLESS.reached()
+                coverage.SNAPSHOT_NEEDLESS.reached()
                 log.commit_to(meta.index)  # the log has all entries, so the state is not needed
             else:
-                places.SNAPSHOT_RESTORED.reached()
+                coverage.SNAPSHOT_RESTORED.reached()
                 if log.last > log.commit:
-                    places.SNAPSHOT_OVER_TAIL.reached()
+                    coverage.SNAPSHOT_OVER_TAIL.reached()
                 if meta.outgoing:
-                    places.SNAPSHOT_JOINT.reached()
+                    coverage.SNAPSHOT_JOINT.reached()
                 log.restore(meta, self._ready_number + 1)
                 self.snapshot = self._snapshot_to_install = snapshot
                 self._unapplied_conf.clear()
                 self._set_membership(meta.voters, meta.learners, meta.outgoing)
         elif meta.index <= log.commit:
-            places.SNAPSHOT_LATE.reached()
+            coverage.SNAPSHOT_LATE.reached()
         self._send_append_ack(message.sender, log.commit)
 
     def _wants_snapshot(self, meta: SnapshotMeta) -> bool:
@@ -865,9 +867,9 @@ class Raft:
                 entries = tuple(entry for entry in entries if entry.index > log.offset)
                 prev_index, prev_term = log.offset, log.offset_term
             if log.term(prev_index) != prev_term:
-                places.LEARNED_GAP.reached()
+                coverage.LEARNED_GAP.reached()
                 return False
-            places.LEARNED.reached()
+            coverage.LEARNED.reached()
             if self.role is not FOLLOWER or last.term > self.term:
                 self._become_follower(max(self.term, last.term), "")
             self._merge_entries(prev_index, entries)
@@ -905,7 +907,7 @@ class Raft:
         if self.role is not LEADER:
             return False
         if not self._own_term_committed():
-            places.READ_TOO_EARLY.reached()
+            coverage.READ_TOO_EARLY.reached()
             return False
         if len(self._pending_reads) >= MAX_PENDING_READS:
             return False
@@ -928,7 +930,7 @@ class Raft:
         leaders have acknowledged.
         """
         if now_ns >= self._lease_until_ns > 0:
-            places.LEASE_LAPSED.reached()
+            coverage.LEASE_LAPSED.reached()
         return (
             now_ns < self._lease_until_ns
             and self.is_caught_up_leader
@@ -1081,14 +1083,14 @@ class Raft:
         if self.role is not LEADER or self.transferee:
             return None
         if self._conf_overlaps():
-            places.CONF_OVERLAPS.reached()
+            coverage.CONF_OVERLAPS.reached()
             return None
         if not (self._fits_joint(changes) if joint else self._fits_simple(changes)):
             return None
         entry = ConfEntry(changes, joint, context)
         index = self._append(EntryKind.CONF, msgspec.msgpack.encode(entry))
         self.pending_conf_index = self._urgent_index = index
-        places.CONF_PROPOSED.reached()
+        coverage.CONF_PROPOSED.reached()
         return index, self.term
 
     def _conf_overlaps(self) -> bool:
@@ -1161,13 +1163,13 @@ class Raft:
         if not voters:
             return  # the last voter cannot leave: no entry could ever be committed again
         if outgoing:
-            places.JOINT_ENTERED.reached()
+            coverage.JOINT_ENTERED.reached()
         elif self.outgoing:
-            places.JOINT_LEFT.reached()
+            coverage.JOINT_LEFT.reached()
         if self.node in voters and self.node in self.learners:
-            places.PROMOTED.reached()
+            coverage.PROMOTED.reached()
         if self.role is LEADER and self.node not in voters:
-            places.JOINT_LEADER_LEAVES.reached()
+            coverage.JOINT_LEADER_LEAVES.reached()
         self._set_membership(voters, learners, outgoing)
         if self.role is not LEADER:
             return
@@ -1177,7 +1179,7 @@ class Raft:
             for name in (*self.peers, self.node)
         }
         if self.transferee and self.transferee not in voters:
-            places.SUCCESSOR_REMOVED.reached()
+            coverage.SUCCESSOR_REMOVED.reached()
             self.transferee = ""
         self._broadcast_entries = True
         self._advance_commit()

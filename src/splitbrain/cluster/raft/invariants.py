@@ -1,4 +1,4 @@
-"""Invariants of the members of every Raft group; see :mod:`splitbrain.env.places`.
+"""Invariants of the members of every Raft group; see :mod:`splitbrain.env.coverage`.
 
 The owner of a core calls a :class:`Member` at the points where members rely on each other: when one
 sends a message, applies entries, is elected, or restarts from its disk.
@@ -25,7 +25,14 @@ from typing import TYPE_CHECKING
 
 from splitbrain.cluster.raft.log import UNKNOWN, RaftLog
 from splitbrain.cluster.raft.types import EntryKind, Message, MessageKind, RestoredState, Role
-from splitbrain.env.places import Agreement, Condition, Frontier, Privilege, Succession, watched
+from splitbrain.env.coverage import (
+    Agreement,
+    Condition,
+    Frontier,
+    Privilege,
+    Succession,
+    watched,
+)
 
 if TYPE_CHECKING:
     from splitbrain.cluster.raft.core import Raft

@@ -61,7 +61,7 @@ from splitbrain.cluster.storage.commands import (
     decode_command,
     encode_command,
 )
-from splitbrain.cluster.store import effects, invariants, places
+from splitbrain.cluster.store import coverage, effects, invariants
 from splitbrain.cluster.store.effects import Emit
 from splitbrain.cluster.store.proposals import Callback, Proposals, Waiter
 from splitbrain.cluster.store.regions import (
@@ -235,10 +235,10 @@ class Changes:
     def _apply_split(self, command: Split, index: int) -> bool:
         view, emit = self._view, self._emit
         if view.region is None or self._is_stale(command):
-            places.SPLIT_STALE.reached()
+            coverage.SPLIT_STALE.reached()
             return False
         is_new_split = index > self.replay_end
-        (places.SPLIT if is_new_split else places.SPLIT_REPLAYED).reached()
+        (coverage.SPLIT if is_new_split else coverage.SPLIT_REPLAYED).reached()
         self._store.failpoints.reach("before-split-apply")
         *new_regions, remaining_region = split_region(view.region, command.keys, command.ids)
         invariants.note_parts((view.region,), (*new_regions, remaining_region))
@@ -263,7 +263,7 @@ class Changes:
         view, config, old_region = self._view, self._store.config, self._view.region
         assert old_region is not None
         if self._is_outdated(change, old_region):
-            places.PEERS_STALE.reached()
+            coverage.PEERS_STALE.reached()
             view.raft.refuse_conf(entry.index)
             return False
         self._store.failpoints.reach("before-conf-apply")
@@ -310,7 +310,7 @@ class Changes:
             )
         missing_entries = self._missing_entries()
         if missing_entries is None:
-            places.MERGE_LAGS.reached()
+            coverage.MERGE_LAGS.reached()
             return m.ServerIsBusy("a peer lags, or the region has just changed")
         epoch = region.epoch
         command = PrepareMerge(
@@ -368,7 +368,7 @@ class Changes:
             or not self._view.raft.is_caught_up_leader
         ):
             return
-        places.MERGE_LOST.reached()
+        coverage.MERGE_LOST.reached()
         if not self._overlaps():
             self._propose(RollbackMerge(index))
 
@@ -400,7 +400,7 @@ class Changes:
         assert source is not None, f"region {command.source_id} is gone before its merge"
         if source.raft.applied_index >= command.prepare.index:
             return False
-        places.MERGE_WAITS.reached()
+        coverage.MERGE_WAITS.reached()
         self._emit(effects.CatchUp(command.source_id, command.prepare))
         return True
 
@@ -411,7 +411,7 @@ class Changes:
             return False
         view.region = with_raised_epoch(region, conf_version=1, version=1)
         view.merging = Merging(entry, command.target)
-        places.MERGE_PREPARED.reached()
+        coverage.MERGE_PREPARED.reached()
         self._ticks_until_push = 0
         self._transactions.drop_waits(view.epoch_error())
         self._emit(effects.event("merge-prepared", index=entry.index, into=command.target.id))
@@ -421,7 +421,7 @@ class Changes:
         view, merging, region = self._view, self._view.merging, self._view.region
         if merging is None or region is None or merging.prepare.index != command.index:
             return False
-        places.MERGE_ROLLED_BACK.reached()
+        coverage.MERGE_ROLLED_BACK.reached()
         view.region, view.merging = with_raised_epoch(region, version=1), None
         self._emit(
             effects.event("merge-rolled-back", index=command.index, into=merging.target.id)
@@ -430,9 +430,9 @@ class Changes:
 
     def _apply_commit_merge(self, command: CommitMerge, index: int) -> bool:
         if self._is_stale(command):
-            places.MERGE_STALE.reached()
+            coverage.MERGE_STALE.reached()
             return False
-        places.MERGE_COMMITTED.reached()
+        coverage.MERGE_COMMITTED.reached()
         view, region = self._view, self._view.region
         source = self._store.regions[command.source_id]
         assert region is not None

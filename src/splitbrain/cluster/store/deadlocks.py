@@ -23,7 +23,7 @@ from typing import Any, NamedTuple
 
 from splitbrain.cluster.messages.key_errors import Deadlock, WaitForEntry
 from splitbrain.cluster.messages.peers import DeadlockFound, WaitBegan, WaitOver
-from splitbrain.cluster.mvcc import places
+from splitbrain.cluster.mvcc import coverage
 from splitbrain.cluster.mvcc.codec import encode_key
 from splitbrain.cluster.mvcc.view import WAIT_LIMIT_MS
 from splitbrain.env import Env
@@ -75,7 +75,7 @@ class WaitGraph:
         """
         chain = self._path(wait.wait_for_txn, wait.txn, now_ms)
         if chain is not None:
-            places.DEADLOCK.reached()
+            coverage.DEADLOCK.reached()
             return Deadlock(
                 lock_ts=wait.wait_for_txn,
                 lock_key=wait.key,

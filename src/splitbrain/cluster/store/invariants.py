@@ -1,4 +1,4 @@
-"""Invariants of a region's replicas; see :mod:`splitbrain.env.places`.
+"""Invariants of a region's replicas; see :mod:`splitbrain.env.coverage`.
 
 Replicas need not have the same state at the same index, because each one collects garbage and deletes
 ranges independently.
@@ -25,7 +25,7 @@ from splitbrain.cluster.storage.columns import Column, Columns
 from splitbrain.cluster.storage.commands import Batch, DataCommand, DeleteRange, execute
 from splitbrain.cluster.store.regions import members
 from splitbrain.cluster.store.views import RegionView
-from splitbrain.env.places import Agreement, Condition, Frontier, Mark, watched
+from splitbrain.env.coverage import Agreement, Condition, Frontier, Mark, watched
 
 RAFT = GroupInvariants("", "region {}")
 ACKNOWLEDGED = Frontier(

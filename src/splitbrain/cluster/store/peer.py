@@ -69,7 +69,7 @@ from splitbrain.cluster.storage.commands import (
     key_outside,
 )
 from splitbrain.cluster.storage.logfile import Done, Stored
-from splitbrain.cluster.store import effects, invariants, places
+from splitbrain.cluster.store import coverage, effects, invariants
 from splitbrain.cluster.store.changes import ChangeCommand, Changes
 from splitbrain.cluster.store.effects import Effect
 from splitbrain.cluster.store.hashes import Hashes
@@ -264,7 +264,7 @@ class Peer:
         So writes wait until the split is applied, and their clients then learn of the new regions.
         """
         if self.view.has_pending_change:
-            places.HELD_BACK.reached()
+            coverage.HELD_BACK.reached()
         return self.view.has_pending_change
 
     def _propose(self, waiter: Waiter) -> None:
@@ -537,7 +537,7 @@ class Peer:
         region = self.view.region
         assert region is not None, "an entry is applied before the first snapshot"
         if self._is_stale(command.version, region):
-            places.EPOCH_AT_APPLY.reached()
+            coverage.EPOCH_AT_APPLY.reached()
             return self.view.epoch_error()
         key_outside = self._key_outside(command, region)
         if key_outside is not None:
@@ -560,7 +560,7 @@ class Peer:
         if waiter is not None:
             invariants.note_answer(self.region_id, waiter, *expected)
             if self.raft.role is not LEADER:
-                places.ANSWERED_LATE.reached()
+                coverage.ANSWERED_LATE.reached()
             invariants.ACKNOWLEDGED.reach((self.region_id,), entry.index)
             if not isinstance(outcome, Outcome):
                 waiter.refuse(outcome, self.emit)
@@ -570,14 +570,14 @@ class Peer:
                 self.failpoints.reach("before-answer")
                 self.emit(effects.Send(waiter.sender, reply_to(waiter.request, outcome)))
         for waiter in overwritten:
-            places.OVERWRITTEN.reached()
+            coverage.OVERWRITTEN.reached()
             waiter.refuse(m.StaleCommand(), self.emit)
 
     def _after_apply(self) -> None:
         """The applied index has moved."""
         self.failpoints.reach("after-apply")
         if self.changes.is_removed:
-            places.PEER_REMOVED.reached()
+            coverage.PEER_REMOVED.reached()
             self.emit(effects.EndPeer())
             return
         self._update_peer_ids()
@@ -639,7 +639,7 @@ class Peer:
     def _compact(self, *, tail: int, done: Done = lambda: None) -> None:
         """Replace the stored log by a snapshot, and keep its last ``tail`` entries in memory."""
         raft = self.raft
-        places.COMPACTED.reached()
+        coverage.COMPACTED.reached()
         self.failpoints.reach("before-compact")
         snapshot = self._take_snapshot()
         index = self.snapshot_index = snapshot.meta.index
@@ -675,7 +675,7 @@ class Peer:
         The outcome of waiting writes that it covers is unknown here.
         """
         self.failpoints.reach("before-snapshot-apply")
-        places.SNAPSHOT_INSTALLED.reached()
+        coverage.SNAPSHOT_INSTALLED.reached()
         index = self.snapshot_index = snapshot.meta.index
         self._member.on_snapshot_installed(index)
         self._load_snapshot(unpack_snapshot(snapshot.data))
@@ -683,9 +683,9 @@ class Peer:
         self._blocked_entries.clear()
         self.raft.applied(index)
         if self._delayed_entries:
-            places.SNAPSHOT_OVER_WAITING.reached()
+            coverage.SNAPSHOT_OVER_WAITING.reached()
         for waiter in self.proposals.take_skipped(index):
-            places.SKIPPED.reached()
+            coverage.SKIPPED.reached()
             waiter.refuse(m.UndeterminedResult("caught up by a snapshot"), self.emit)
         self.reads.serve()
         self.emit(effects.event("snapshot", index=index, bytes=len(snapshot.data)))

@@ -55,7 +55,7 @@ from splitbrain.cluster.raft.types import HardState, MessageKind, Role, Snapshot
 from splitbrain.cluster.rate_limited_log import RateLimitedLog
 from splitbrain.cluster.storage.columns import Column
 from splitbrain.cluster.storage.logfile import LogFile, Stored
-from splitbrain.cluster.store import effects, places
+from splitbrain.cluster.store import coverage, effects
 from splitbrain.cluster.store.changes import Changes
 from splitbrain.cluster.store.deadlocks import WAIT_MESSAGES, Deadlocks, Detector
 from splitbrain.cluster.store.effects import Effect
@@ -204,7 +204,7 @@ class Store:
             self._create_first_peer()
         self.file.start()
         if self.file.torn_bytes:
-            places.TORN_TAIL.reached()
+            coverage.TORN_TAIL.reached()
             self.env.log(f"cut {self.file.torn_bytes} bytes of a torn tail off the log")
 
     def _create_first_peer(self) -> None:
@@ -224,7 +224,7 @@ class Store:
                 self._create_peer(region_id, note.peer_id, stored)
         self._is_recovered = True
         if any(peer.raft.term for peer in self.peers.values()):
-            places.RESTARTED.reached()
+            coverage.RESTARTED.reached()
         # Stores that start together must not tick together: with equal timeouts (an option) they would
         # become candidates at the same moment, again and again.
         first_peer = self.peers.get(FIRST_REGION)
@@ -527,7 +527,7 @@ class Store:
                 self._on_end_notice(peer, envelope)
             return
         if peer is not None and envelope.to_peer > peer.peer_id:
-            places.PEER_REPLACED.reached()
+            coverage.PEER_REPLACED.reached()
             self._bury(peer, f"replaced by peer {envelope.to_peer}")
             peer = None
         if peer is None:
@@ -550,7 +550,7 @@ class Store:
             return False
         message = envelope.message
         if message is not None and message.kind in VOTES and envelope.epoch.conf_version:
-            places.REMOVED_CANDIDATE.reached()
+            coverage.REMOVED_CANDIDATE.reached()
             notice = m.RegionMessage(
                 envelope.region_id, envelope.to_peer, envelope.from_peer, region.epoch
             )
@@ -574,17 +574,17 @@ class Store:
             self._is_from_removed(sender, envelope, tombstone.region)
             or envelope.to_peer <= tombstone.peer_id
         ):
-            places.TOMBSTONE.reached()
+            coverage.TOMBSTONE.reached()
             return None
         may_create = kind in VOTES or (kind is HEARTBEAT and not message.commit)
         if not may_create or not envelope.to_peer:
             return None
         if self._is_occupied(region_id, envelope.start, envelope.end, self._merged_elsewhere):
-            places.RANGE_OCCUPIED.reached()
+            coverage.RANGE_OCCUPIED.reached()
             if kind in VOTES and len(self._early_votes) < EARLY_VOTES_MAX:
                 self._early_votes[region_id] = envelope
             return None
-        places.PEER_CREATED.reached()
+        coverage.PEER_CREATED.reached()
         self._tombstones.pop(region_id, None)
         log = self.file.group(region_id)
         log.begin(pack_metadata(envelope.to_peer), Snapshot(SnapshotMeta(), b""), HardState())
@@ -623,7 +623,7 @@ class Store:
         superseded_ids = self._superseded_regions(snapshot)
         is_occupied = self._is_occupied(region.id, region.start, region.end, superseded_ids)
         if is_occupied:
-            places.SNAPSHOT_OCCUPIED.reached()
+            coverage.SNAPSHOT_OCCUPIED.reached()
         return not is_occupied
 
     # -- splits and merges -------------------------------------------------------------------------
@@ -639,11 +639,11 @@ class Store:
         own_peer = region.peer_on(self._store_id)
         existing_peer = self.peers.get(region.id)
         if own_peer is None or region.id in self._tombstones:
-            places.SPLIT_PEER_BURIED.reached()
+            coverage.SPLIT_PEER_BURIED.reached()
             return
         hard_state = HardState(SPLIT_START, "", SPLIT_START)
         if existing_peer is not None:
-            places.SPLIT_PEER_EXISTS.reached()
+            coverage.SPLIT_PEER_EXISTS.reached()
             if existing_peer.region is not None or existing_peer.peer_id > own_peer.id:
                 return
             stored = self.file.group(region.id).stored().hard_state
@@ -665,7 +665,7 @@ class Store:
             and early_vote.message is not None
             and early_vote.to_peer == own_peer.id
         ):
-            places.EARLY_VOTE.reached()
+            coverage.EARLY_VOTE.reached()
             child.step(early_vote, early_vote.message, self._clock.monotonic_ns())
         if effect.campaign and child.raft.term == SPLIT_START:
             child.raft.campaign()
@@ -722,12 +722,12 @@ class Store:
         if target is None:
             conf_version = 0 if peer.region is None else peer.region.epoch.conf_version
             if conf_version < envelope.epoch.conf_version:
-                places.REMOVED_UNAWARE.reached()
+                coverage.REMOVED_UNAWARE.reached()
                 self._bury(peer, f"removed, says peer {envelope.from_peer}")
         elif self._is_merge_over_here(target):
             self._bury(peer, f"merged into region {target.id}", target)
         else:
-            places.MERGED_ELSEWHERE.reached()
+            coverage.MERGED_ELSEWHERE.reached()
             self._merged_elsewhere.add(peer.region_id)
 
     def _on_end_notice_without_peer(self, envelope: m.RegionMessage) -> None:
@@ -772,7 +772,7 @@ class Store:
         for region_id in self._superseded_regions(snapshot):
             peer = self.peers.get(region_id)
             if peer is not None:
-                places.SNAPSHOT_SUPERSEDES.reached()
+                coverage.SNAPSHOT_SUPERSEDES.reached()
                 note = pack_metadata(peer.peer_id, peer.region, snapshot.region)
                 self.file.group(region_id).write_tombstone(note, with_rewrite=True)
                 cause = f"a snapshot of region {snapshot.region.id} contains it"

@@ -39,7 +39,7 @@ from splitbrain.cluster.mvcc.safe_point import drop_late_rollbacks, old_txn_repl
 from splitbrain.cluster.mvcc.service import WriteRequest, needs_max_ts
 from splitbrain.cluster.mvcc.view import Decision, Wait
 from splitbrain.cluster.storage.commands import Batch, encode_command
-from splitbrain.cluster.store import effects, places
+from splitbrain.cluster.store import coverage, effects
 from splitbrain.cluster.store.effects import Emit
 from splitbrain.cluster.store.proposals import Proposals, Waiter
 from splitbrain.cluster.store.reads import Reads
@@ -191,7 +191,7 @@ class Transactions:
         if not raft.is_caught_up_leader:
             return view.proposal_error()
         if needs_max_ts(request) and self.max_ts_term != raft.term:
-            places.MAX_TS_UNKNOWN.reached()
+            coverage.MAX_TS_UNKNOWN.reached()
             return MaxTimestampNotSynced()
         return key_outside(write.keys, region)
 
@@ -298,7 +298,7 @@ class Transactions:
         waiters.sort(key=lambda wait: wait[1].start_ts)
         self._retry(waiters[:1])
         if waiters[1:]:
-            places.LOCK_WOKEN.reached()
+            coverage.LOCK_WOKEN.reached()
             retry_others = partial(self._retry, waiters[1:])
             self._emit(effects.CallLater(_RETRY_DELAY_NS, retry_others))
 
@@ -337,7 +337,7 @@ class Transactions:
             if write.decision is None:
                 self._emit(effects.Refuse(write.sender, write.request, error))
             else:  # it is proposed, so its entry decides
-                places.DECIDED_LOST.reached()
+                coverage.DECIDED_LOST.reached()
                 self._store.memory.release(write.decision.memory_locks)
         self.drop_waits(error)
 

@@ -22,7 +22,7 @@ from typing import Any, Final, Literal
 import msgspec
 
 from splitbrain.contracts.generator import PENDING, Context, Emit, Generator, Offer
-from splitbrain.errors import HarnessError, whose
+from splitbrain.errors import HarnessError, describe_origin
 from splitbrain.harness.validate import check_offer, check_update
 from splitbrain.history.op import Op
 
@@ -133,7 +133,7 @@ class Calls(msgspec.Struct, frozen=True):
                     return Emit(offer.op, self)
                 return Emit(offer.op, Concat(offer.next, Lazy(iter((self,)))))
         raise HarnessError(
-            f"{whose(self.function)} gave {_EMPTY_LIMIT} generators in a row that yield nothing; "
+            f"{describe_origin(self.function)} gave {_EMPTY_LIMIT} generators in a row that yield nothing; "
             f"return None to end"
         )
 
@@ -141,7 +141,7 @@ class Calls(msgspec.Struct, frozen=True):
         try:
             return lift(value)
         except HarnessError as exc:
-            raise HarnessError(f"what {whose(self.function)} gave: {exc}") from exc
+            raise HarnessError(f"what {describe_origin(self.function)} gave: {exc}") from exc
 
     def update(self, test: Mapping[str, Any], ctx: Context, event: Op) -> Generator:
         return self
@@ -375,7 +375,7 @@ def _from_callable(function: Callable[..., Any]) -> Calls:
     ]
     if len(required_parameters) not in (0, 2):
         raise HarnessError(
-            f"{whose(function)} takes {len(required_parameters)} arguments; "
+            f"{describe_origin(function)} takes {len(required_parameters)} arguments; "
             f"as a generator it must take none, or (test, ctx)"
         )
     return Calls(function, len(required_parameters) == 2)

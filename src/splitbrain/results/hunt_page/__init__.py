@@ -9,7 +9,7 @@ from collections.abc import Mapping, Sequence
 
 import msgspec
 
-from splitbrain.contracts.settings import duration_words
+from splitbrain.contracts.settings import duration_text
 from splitbrain.results.hunts import Finding, PlaceCoverage
 from splitbrain.results.report.template import page_assets, resource, templates_of
 
@@ -59,4 +59,4 @@ def hunt_page(campaign: Campaign) -> str:
         ),
         **page_assets(resource("report.css") + resource("hunt.css", _HERE)),
     }
-    return templates_of(_HERE, (duration_words,)).get_template("hunt.html.j2").render(context)
+    return templates_of(_HERE, (duration_text,)).get_template("hunt.html.j2").render(context)

@@ -23,7 +23,7 @@ import numpy as np
 from splitbrain.checkers.unhandled import MISTAKE
 from splitbrain.checkers.verdict import Result
 from splitbrain.history.op import Op
-from splitbrain.results.anomalies import Finding, background_exceptions, leaves
+from splitbrain.results.anomalies import ReportedAnomaly, background_exceptions, leaves
 from splitbrain.results.bands import Application
 from splitbrain.results.report.frame import OK, OUTCOMES, Frame
 from splitbrain.results.report.page import Page
@@ -116,7 +116,7 @@ def _failure(frame: Frame, code: str, outcome: int, rows: list[int]) -> Failure:
     )
 
 
-def system_problems(findings: Sequence[Finding]) -> list[Problem]:
+def system_problems(findings: Sequence[ReportedAnomaly]) -> list[Problem]:
     """Crashed nodes; the other problems of the system are in the table of failures."""
     crashes = [anomaly for _, anomaly in findings if anomaly.kind == "node-crash"]
     return [

@@ -29,8 +29,8 @@ from starlette.requests import Request
 from starlette.responses import FileResponse, HTMLResponse, RedirectResponse, Response
 from starlette.routing import Route
 
-from splitbrain.env.nesting import refuse_deep_nesting
-from splitbrain.errors import MalformedFile, SplitbrainError, tell_unforeseen
+from splitbrain.env.nesting import reject_deep_nesting
+from splitbrain.errors import MalformedFile, SplitbrainError, report_unexpected
 from splitbrain.results.bands import describe
 from splitbrain.results.compare import compare_runs, comparison_page
 from splitbrain.results.report.strips import fault_names
@@ -127,7 +127,7 @@ class StoreViews:
     def _live_page(self, request: Request, directory: Path, entry: StoreEntry) -> Response:
         try:
             check_run_links(self._files.root, directory)
-            with refuse_deep_nesting(directory / "history.jsonl"):
+            with reject_deep_nesting(directory / "history.jsonl"):
                 live, problem = self._live_runs.follow(directory).status(), ""
         except (OSError, ValueError, msgspec.MsgspecError, MalformedFile) as error:
             live, problem = None, f"Its history cannot be followed: {error}"
@@ -205,7 +205,7 @@ def _unknown_route(request: Request, _error: Exception) -> Response:
 
 
 def _internal_error(_request: Request, error: Exception) -> Response:
-    return problem_page(500, "Something broke", tell_unforeseen(error))
+    return problem_page(500, "Something broke", report_unexpected(error))
 
 
 def _not_found(text: str) -> Response:

@@ -30,8 +30,8 @@ from splitbrain.contracts.testbed import (
     Program,
 )
 from splitbrain.env import Clock, Disk, DiskDone, Shell, Transport
+from splitbrain.env.coverage import Visits
 from splitbrain.env.disk_metrics import MeteredDisk
-from splitbrain.env.places import Visits
 from splitbrain.env.random import Random
 from splitbrain.env.skewed_clock import SkewedClock
 from splitbrain.errors import NodeFailed, NodeHalted, Unsupported

@@ -31,7 +31,7 @@ from splitbrain.contracts.testbed import (
     jitter_ms,
 )
 from splitbrain.env import Env, Shell
-from splitbrain.env.places import watch
+from splitbrain.env.coverage import watch
 from splitbrain.errors import Definite, HarnessError, Undetermined, error_with_origin
 from splitbrain.substrates.sim.disk import SimDisk
 from splitbrain.substrates.sim.knobs import (

@@ -9,8 +9,8 @@ import msgspec
 
 from splitbrain.checkers.kinds import REPLICAS
 from splitbrain.cluster.config import StoreConfig
+from splitbrain.cluster.coverage import COVERAGE_POINTS
 from splitbrain.cluster.pd.config import PdConfig
-from splitbrain.cluster.places import PLACES
 from splitbrain.cluster.storage.logfile import LOG_FILE
 from splitbrain.contracts.fault import Fault, Limit
 from splitbrain.contracts.shared_options import ConsistencyOptions, RunOptions
@@ -127,7 +127,7 @@ class Minitikv(System):
             "pd-failpoint-list",
         }
     )
-    places = PLACES
+    places = COVERAGE_POINTS
     fault_model: Mapping[Fault, Limit] = {
         **{fault: Limit() for fault in _TOLERATED_FAULTS},
         Fault.CLOCK_DRIFT: Limit(size=DRIFT_MAX),

@@ -13,7 +13,7 @@ from splitbrain.cluster.edge.core import Answer, Batch, Keys, deliver, number_ke
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import Definite
 from splitbrain.runner import catalog as catalogs
-from splitbrain.runner.judge import judge_run
+from splitbrain.runner.evaluation import evaluate_run
 from splitbrain.runner.resolve import resolve
 from splitbrain.systems.minitikv.workloads.edge import edge
 from tests.runs import record_run
@@ -26,7 +26,7 @@ def judge_spec(spec: TestSpec, deliver_: Any = deliver) -> Result:
     catalog = msgspec.structs.replace(CATALOG, workloads=workloads)
     test = resolve(spec, catalog)
     history = record_run(test).history()
-    return judge_run(catalogs.parts_of(test.spec, catalog), history)
+    return evaluate_run(catalogs.parts_of(test.spec, catalog), history)
 
 
 class NumberElsewhere:

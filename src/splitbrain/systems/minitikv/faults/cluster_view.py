@@ -14,7 +14,7 @@ import msgspec
 from splitbrain.contracts.fault import Injection
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import System
-from splitbrain.contracts.test import World
+from splitbrain.contracts.test import RunContext
 from splitbrain.nemesis.targets import REPLY_TIMEOUT_S, SystemFaults, ask_all
 from splitbrain.systems.minitikv.node_roles import has_pd
 from splitbrain.systems.minitikv.options import PdOptions, StoreOptions
@@ -44,7 +44,7 @@ class Region(msgspec.Struct, frozen=True, kw_only=True):
         return self.start < key and (not self.end or key < self.end)
 
 
-async def regions(world: World) -> Mapping[int, Region]:
+async def regions(world: RunContext) -> Mapping[int, Region]:
     """All regions that have a leader, by id."""
     statuses, region_reports = await ask_all(world, "status"), await ask_all(world, "regions")
     newest_regions: dict[int, Region] = {}
@@ -59,7 +59,7 @@ async def regions(world: World) -> Mapping[int, Region]:
     return dict(sorted(newest_regions.items()))
 
 
-def _make_region(world: World, name: str, term: int, region: Mapping[str, Any]) -> Region:
+def _make_region(world: RunContext, name: str, term: int, region: Mapping[str, Any]) -> Region:
     nodes = world.client_nodes
     stores = [store for _, store, role in region.get("peers", ()) if role == "voter"]
     return Region(
@@ -73,7 +73,7 @@ def _make_region(world: World, name: str, term: int, region: Mapping[str, Any]) 
     )
 
 
-async def written_keys(world: World, region: Region) -> tuple[bytes, ...]:
+async def written_keys(world: RunContext, region: Region) -> tuple[bytes, ...]:
     """The most recently written keys at which the region can be split, as stored, in order."""
     node = world.testbed.node(region.leader)
     try:
@@ -83,7 +83,7 @@ async def written_keys(world: World, region: Region) -> tuple[bytes, ...]:
     return tuple(filter(region.can_split_at, map(bytes.fromhex, answer.get("keys", ()))))
 
 
-async def members(world: World) -> Mapping[str, Mapping[str, Any]]:
+async def members(world: RunContext) -> Mapping[str, Mapping[str, Any]]:
     """The status of each member of the placement driver, by node."""
     statuses = await ask_all(world, "status")
     return {name: status["member"] for name, status in statuses.items() if "member" in status}
@@ -99,7 +99,7 @@ def pd_leader(statuses: Mapping[str, Mapping[str, Any]]) -> str | None:
     return max(leaders)[1] if leaders else None
 
 
-async def stores(world: World) -> Mapping[str, Mapping[str, Any]]:
+async def stores(world: RunContext) -> Mapping[str, Mapping[str, Any]]:
     """What the leader of the placement driver reports about each store, by node."""
     statuses = await members(world)
     leader = statuses.get(pd_leader(statuses) or "", {})
@@ -185,10 +185,10 @@ class MinitikvFaults(SystemFaults):
         ]
         return {number for number, _ in roles} == {n for n, role in roles if role == "leader"}
 
-    async def nodes_in_use(self, world: World) -> Sequence[str]:
+    async def nodes_in_use(self, world: RunContext) -> Sequence[str]:
         return sorted({region.leader for region in (await regions(world)).values()})
 
-    async def resolve(self, world: World, injection: Injection) -> None:
+    async def resolve(self, world: RunContext, injection: Injection) -> None:
         """If the placement driver has no leader, any of its members is chosen."""
         await super().resolve(world, injection)
         shape = str(injection.parameters.get("shape", ""))

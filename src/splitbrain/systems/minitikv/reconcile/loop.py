@@ -11,7 +11,7 @@ from typing import Any, Protocol
 
 import msgspec
 
-from splitbrain.contracts.settings import duration_words
+from splitbrain.contracts.settings import duration_text
 from splitbrain.errors import CannotError
 from splitbrain.systems.minitikv.reconcile.plan import Step, next_step, status
 from splitbrain.systems.minitikv.reconcile.rules import Elasticity
@@ -120,9 +120,7 @@ class Reconciler:
                 self._warned_limits_s.discard(limit_s)
             elif remaining_s <= limit_s and limit_s not in self._warned_limits_s:
                 self._warned_limits_s.add(limit_s)
-                self._report(
-                    f"the disk of {name} will be full in {duration_words(remaining_s)}"
-                )
+                self._report(f"the disk of {name} will be full in {duration_text(remaining_s)}")
 
 
 _CHANGES: dict[str, dict[str, Any]] = {

@@ -23,7 +23,7 @@ from typing import Literal, TypeAlias
 
 import msgspec
 
-from splitbrain.contracts.settings import duration_words
+from splitbrain.contracts.settings import duration_text
 from splitbrain.systems.minitikv.reconcile.spec import ClusterSpec
 from splitbrain.systems.minitikv.reconcile.state import ClusterState, DriverState, StoreState
 
@@ -155,7 +155,7 @@ class _Decision:
             is_overdue = node.silent_s >= recovery.replace_after_s
             is_due = node.ended and node.silent_s >= recovery.restart_after_s
             if is_due and is_overdue == overdue and not is_lost:
-                reason = f"its process ended {duration_words(node.silent_s)} ago"
+                reason = f"its process ended {duration_text(node.silent_s)} ago"
                 return Step(action="restart", node=node.name, reason=reason)
         return None
 
@@ -166,7 +166,7 @@ class _Decision:
                     action="remove-store", node=store.name, reason="it holds no data any more"
                 )
             if store.membership == "joining" and store in self._lost_stores:
-                reason = f"it has not joined for {duration_words(store.silent_s)}"
+                reason = f"it has not joined for {duration_text(store.silent_s)}"
                 return Step(action="remove-store", node=store.name, reason=reason)
         return None
 
@@ -209,7 +209,7 @@ class _Decision:
         return ""
 
     def _silence_reason(self, store: StoreState) -> str:
-        return f"it has been silent for {duration_words(store.silent_s)}, and is replaced"
+        return f"it has been silent for {duration_text(store.silent_s)}, and is replaced"
 
     def _drain_surplus_store(self) -> Step | str:
         leaving_stores = [s for s in self._state.stores if s.membership == "leaving"]

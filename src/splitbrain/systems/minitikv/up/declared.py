@@ -23,7 +23,7 @@ import msgspec
 
 from splitbrain.cluster.connection import delete_versions
 from splitbrain.contracts.documents import line_index, line_of
-from splitbrain.contracts.settings import size_words
+from splitbrain.contracts.settings import size_text
 from splitbrain.contracts.testbed import Testbed
 from splitbrain.env.nesting import decode_record
 from splitbrain.errors import Definite, HostError, MalformedFile, RequestError, Unsupported
@@ -362,7 +362,7 @@ def week_of_growth(path: Path, growth: float, seed: int) -> Iterator[str]:
     week = simulate(spec, factor, seed=seed)
     for line in week.lines:
         yield (
-            f"{_day_and_time(line.time_s)}  {line.stores:6}  {size_words(line.data_bytes):>9}  "
+            f"{_day_and_time(line.time_s)}  {line.stores:6}  {size_text(line.data_bytes):>9}  "
             f"{line.disk:12.0%}  {line.text}"
         )
     if week.full_s is not None:

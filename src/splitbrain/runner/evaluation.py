@@ -110,7 +110,7 @@ def expectation(parts: Parts) -> Expectation:
     )
 
 
-def judge_run(
+def evaluate_run(
     parts: Parts, history: History, budget: Budget | None = None, **checker_options: Any
 ) -> Result:
     """The verdict of a run, from its spec and its history alone.
@@ -166,7 +166,7 @@ def judge_run(
 
 def stored_verdict(run: StoredRun, catalog: Catalog) -> Result:
     """The verdict in a run's result.json.  A run without one is checked now."""
-    return run.result or judge_run(parts_of(run.spec, catalog), run.history)
+    return run.result or evaluate_run(parts_of(run.spec, catalog), run.history)
 
 
 def _with_findings(result: Result, history: History, *, external: bool) -> Result:
@@ -207,7 +207,7 @@ def acknowledged_lost(result: Result) -> int | None:
     return 0 if linearizable is not None and linearizable.verdict == "valid" else None
 
 
-def judge_history(
+def evaluate_history(
     history: History, catalog: Catalog, budget: Budget, *, model: str, **model_options: Any
 ) -> Result:
     """The verdict of a history by one model alone; see ``make_checker``."""

@@ -18,13 +18,13 @@ import asyncio
 from collections.abc import Awaitable, Callable, Collection, Mapping
 from typing import Any
 
-from splitbrain.checkers.bands import NO_MOMENT
+from splitbrain.checkers.bands import NO_TRIGGER
 from splitbrain.contracts.fault import Injection, Proof
 from splitbrain.contracts.option import Options, option
 from splitbrain.contracts.system import System
-from splitbrain.contracts.test import World
+from splitbrain.contracts.test import RunContext
 from splitbrain.contracts.testbed import Substrate
-from splitbrain.env.places import Place
+from splitbrain.env.coverage import CoveragePoint
 
 
 class TriggerOptions(Options, owner="nemesis"):
@@ -63,7 +63,7 @@ def names_of(at: Any) -> tuple[str, ...]:
     return (at,) if isinstance(at, str) else tuple(at)
 
 
-def moments(places: Mapping[str, Place]) -> tuple[str, ...]:
+def moments(places: Mapping[str, CoveragePoint]) -> tuple[str, ...]:
     """The names of the places at which a fault may strike."""
     return tuple(name for name, place in places.items() if place.moment)
 
@@ -76,7 +76,7 @@ def can_strike(system: System, substrate: Substrate) -> bool:
 class WaitingFaults:
     """The faults of a run that wait for their moment."""
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: RunContext) -> None:
         self._world = world
         self._end_ns = world.testbed.time_ns() + round(world.spec.time_limit_s * 1e9)
         self._timeouts: dict[tuple[str, str], asyncio.Timeout] = {}
@@ -120,5 +120,5 @@ def missed(injection: Injection) -> Proof:
     injection.parameters["struck_ns"] = None
     names = ", ".join(names_of(injection.parameters["at"]))
     return Proof(
-        target="cluster", masked=NO_MOMENT, observed=f"no node came to {names} in time"
+        target="cluster", masked=NO_TRIGGER, observed=f"no node came to {names} in time"
     )

@@ -26,8 +26,8 @@ from splitbrain.env.random import Random
 from splitbrain.errors import RequestError, UnknownName, Unsupported
 from splitbrain.nemesis.base import FaultInjector
 from splitbrain.nemesis.faults.partition import PartitionOptions
-from splitbrain.nemesis.moments import TriggerOptions, moments
 from splitbrain.nemesis.rotation import RotationOptions
+from splitbrain.nemesis.trigger_points import TriggerOptions, moments
 from splitbrain.runner.catalog import Catalog, make_system, make_workload
 from splitbrain.runner.draws import possible_faults, with_draws
 from splitbrain.runner.faults import bundled_faults

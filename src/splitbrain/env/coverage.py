@@ -98,7 +98,7 @@ class _ThreadState(threading.local):
 _watched = _ThreadState()
 
 
-class Place:
+class CoveragePoint:
     """A rare state that a core may reach.
 
     Attributes:
@@ -136,13 +136,13 @@ class Place:
                 strike(name, visits.node)
 
 
-def gathered(*modules: ModuleType) -> Mapping[str, Place]:
+def gathered(*modules: ModuleType) -> Mapping[str, CoveragePoint]:
     """The places that these modules declare, by name."""
     places = [
         place
         for module in modules
         for place in vars(module).values()
-        if isinstance(place, Place)
+        if isinstance(place, CoveragePoint)
     ]
     by_name = {place.name: place for place in places}
     assert len(by_name) == len(places), "two places have the same name"

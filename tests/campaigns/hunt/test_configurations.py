@@ -8,7 +8,7 @@ import msgspec
 import pytest
 from click.testing import CliRunner
 
-from splitbrain.campaigns.hunt.worlds import draw_world
+from splitbrain.campaigns.hunt.configurations import draw_world
 from splitbrain.cli import main
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import UnknownName
