@@ -110,19 +110,30 @@ class CoveragePoint:
             for other clients.  Hunts do not expect to reach it.
     """
 
-    __slots__ = ("description", "halfway", "moment", "name", "prevented")
+    __slots__ = ("description", "halfway", "name", "prevented", "trigger")
 
     def __init__(
         self,
         name: str,
         description: str,
         *,
-        moment: bool = False,
+        trigger: bool = False,
         halfway: bool = False,
         prevented: str = "",
+        moment: bool = False,
     ) -> None:
-        self.name, self.description, self.moment = name, description, moment or halfway
+        self.name, self.description = name, description
+        self.trigger = trigger or moment or halfway
         self.halfway, self.prevented = halfway, prevented
+
+    @property
+    def moment(self) -> bool:
+        """An older name for ``trigger``."""
+        return self.trigger
+
+    @moment.setter
+    def moment(self, value: bool) -> None:
+        self.trigger = value
 
     def reached(self) -> None:
         """Report that the state has occurred on the node whose callback runs."""
