@@ -1,4 +1,4 @@
-// Go's client of TiKV against a minitikv of `splitbrain up`.
+// This program uses TiKV's Go client with a minitikv cluster started by `splitbrain up`.
 //
 //	go run . -mode txn 127.0.0.1:23793 127.0.0.1:23794 127.0.0.1:23795
 //	go run . -mode raw 127.0.0.1:23793
@@ -16,29 +16,29 @@ import (
 )
 
 func main() {
-	mode := flag.String("mode", "txn", "txn or raw, as the cluster was started")
+	mode := flag.String("mode", "txn", "txn or raw; must match the mode of the cluster")
 	flag.Parse()
-	members := flag.Args()
-	if len(members) == 0 {
-		log.Fatal("give the addresses of PD, as splitbrain up printed them")
+	pdAddresses := flag.Args()
+	if len(pdAddresses) == 0 {
+		log.Fatal("missing arguments: pass the PD addresses that splitbrain up printed")
 	}
 	var err error
 	switch *mode {
 	case "raw":
-		err = raw(context.Background(), members)
+		err = raw(context.Background(), pdAddresses)
 	case "txn":
-		err = transactions(context.Background(), members)
+		err = transactions(context.Background(), pdAddresses)
 	default:
-		log.Fatalf("unknown mode %q: txn or raw", *mode)
+		log.Fatalf("unknown mode %q: expected txn or raw", *mode)
 	}
 	if err != nil {
 		log.Fatal(err)
 	}
 }
 
-// raw puts a key, reads it and removes it again.
-func raw(ctx context.Context, members []string) error {
-	client, err := rawkv.NewClient(ctx, members, config.DefaultConfig().Security)
+// raw writes a key, reads it and deletes it.
+func raw(ctx context.Context, pdAddresses []string) error {
+	client, err := rawkv.NewClient(ctx, pdAddresses, config.DefaultConfig().Security)
 	if err != nil {
 		return fmt.Errorf("connect: %w", err)
 	}
@@ -56,50 +56,50 @@ func raw(ctx context.Context, members []string) error {
 	return client.Delete(ctx, key)
 }
 
-// open makes a transactional store. txnkv.NewClient would do it in one call, but it also asks PD's
-// addresses for etcd, which minitikv is not: the safe point then comes from a store of its own.
-func open(ctx context.Context, members []string) (*tikv.KVStore, error) {
-	driver, err := tikv.NewPDClient(members)
+// open creates a transactional store. It avoids txnkv.NewClient, which reads the safe point from the
+// etcd server embedded in PD. minitikv has no etcd, so open uses a mock safe point store instead.
+func open(ctx context.Context, pdAddresses []string) (*tikv.KVStore, error) {
+	pdClient, err := tikv.NewPDClient(pdAddresses)
 	if err != nil {
 		return nil, err
 	}
-	coded := tikv.NewCodecPDClient(tikv.ModeTxn, driver)
-	calls := tikv.NewRPCClient(tikv.WithCodec(coded.GetCodec()))
-	name := fmt.Sprintf("minitikv-%d", coded.GetClusterID(ctx))
-	return tikv.NewKVStore(name, coded, tikv.NewMockSafePointKV(), calls)
+	codecClient := tikv.NewCodecPDClient(tikv.ModeTxn, pdClient)
+	rpcClient := tikv.NewRPCClient(tikv.WithCodec(codecClient.GetCodec()))
+	name := fmt.Sprintf("minitikv-%d", codecClient.GetClusterID(ctx))
+	return tikv.NewKVStore(name, codecClient, tikv.NewMockSafePointKV(), rpcClient)
 }
 
-// transactions writes two keys together and reads them in another transaction.
-func transactions(ctx context.Context, members []string) error {
-	store, err := open(ctx, members)
+// transactions writes two keys in one transaction and reads them in another.
+func transactions(ctx context.Context, pdAddresses []string) error {
+	store, err := open(ctx, pdAddresses)
 	if err != nil {
 		return fmt.Errorf("connect: %w", err)
 	}
 	defer store.Close()
 
-	writing, err := store.Begin()
+	writeTxn, err := store.Begin()
 	if err != nil {
 		return fmt.Errorf("begin: %w", err)
 	}
 	for key, value := range map[string]string{"left": "1", "right": "2"} {
-		if err := writing.Set([]byte(key), []byte(value)); err != nil {
+		if err := writeTxn.Set([]byte(key), []byte(value)); err != nil {
 			return fmt.Errorf("set %s: %w", key, err)
 		}
 	}
-	if err := writing.Commit(ctx); err != nil {
+	if err := writeTxn.Commit(ctx); err != nil {
 		return fmt.Errorf("commit: %w", err)
 	}
 
-	reading, err := store.Begin()
+	readTxn, err := store.Begin()
 	if err != nil {
 		return fmt.Errorf("begin: %w", err)
 	}
 	for _, key := range []string{"left", "right"} {
-		value, err := reading.Get(ctx, []byte(key))
+		value, err := readTxn.Get(ctx, []byte(key))
 		if err != nil {
 			return fmt.Errorf("get %s: %w", key, err)
 		}
-		fmt.Printf("%s = %s as of %d\n", key, value, reading.StartTS())
+		fmt.Printf("%s = %s as of %d\n", key, value, readTxn.StartTS())
 	}
-	return reading.Rollback()
+	return readTxn.Rollback()
 }

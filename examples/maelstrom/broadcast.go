@@ -1,11 +1,11 @@
-// Broadcast: a node that keeps every message it is given, and lets every other node have it.
+// A Maelstrom broadcast node. It stores every message and gossips it to its neighbors.
 //
 //	go build -o broadcast broadcast.go
 //	splitbrain run broadcast --system maelstrom --option program=./broadcast --nemesis partition
 //
-// The network loses messages while it is split.  So a node tells each neighbour what that one has not
-// acknowledged yet, again and again.  With -once it tells it only once, and what a partition swallowed
-// never arrives: the run ends with a missing element.
+// The network drops messages during a partition, so a node resends each message until the neighbor
+// acknowledges it. The -once flag disables resending. Dropped messages then never arrive, and the run
+// reports a missing element.
 package main
 
 import (
@@ -33,21 +33,21 @@ type body struct {
 }
 
 type node struct {
-	id     string
-	known  map[int]bool
-	order  []int                   // what is known, the oldest first
-	lacks  map[string]map[int]bool // by neighbour, what it has not acknowledged
-	output *json.Encoder
+	id      string
+	known   map[int]bool
+	order   []int                   // all known messages, oldest first
+	pending map[string]map[int]bool // unacknowledged messages, by neighbor
+	output  *json.Encoder
 }
 
 func main() {
-	once := flag.Bool("once", false, "tell each neighbour only once")
+	once := flag.Bool("once", false, "never resend a message")
 	flag.Parse()
 	n := node{
-		known:  map[int]bool{},
-		order:  []int{},
-		lacks:  map[string]map[int]bool{},
-		output: json.NewEncoder(os.Stdout),
+		known:   map[int]bool{},
+		order:   []int{},
+		pending: map[string]map[int]bool{},
+		output:  json.NewEncoder(os.Stdout),
 	}
 	input := make(chan message)
 	go read(input)
@@ -60,7 +60,7 @@ func main() {
 			n.handle(m)
 		case <-tick:
 			if !*once {
-				n.remind()
+				n.resend()
 			}
 		}
 	}
@@ -70,7 +70,7 @@ func read(input chan<- message) {
 	for decoder := json.NewDecoder(os.Stdin); ; {
 		var m message
 		if err := decoder.Decode(&m); err != nil {
-			fmt.Fprintln(os.Stderr, "input ends:", err) // standard output is for messages alone
+			fmt.Fprintln(os.Stderr, "end of input:", err) // stdout is reserved for messages
 			close(input)
 			return
 		}
@@ -84,8 +84,8 @@ func (n *node) handle(m message) {
 		n.id = m.Body.NodeID
 		n.reply(m, body{Type: "init_ok"})
 	case "topology":
-		for _, neighbour := range m.Body.Topology[n.id] {
-			n.lacks[neighbour] = map[int]bool{}
+		for _, neighbor := range m.Body.Topology[n.id] {
+			n.pending[neighbor] = map[int]bool{}
 		}
 		n.reply(m, body{Type: "topology_ok"})
 	case "broadcast":
@@ -95,44 +95,44 @@ func (n *node) handle(m message) {
 		n.reply(m, body{Type: "read_ok", Messages: &n.order})
 	case "gossip":
 		n.learn(m.Src, *m.Body.Messages)
-		n.send(m.Src, body{Type: "heard", Messages: m.Body.Messages})
-	case "heard":
-		for _, one := range *m.Body.Messages {
-			delete(n.lacks[m.Src], one)
+		n.send(m.Src, body{Type: "gossip_ok", Messages: m.Body.Messages})
+	case "gossip_ok":
+		for _, value := range *m.Body.Messages {
+			delete(n.pending[m.Src], value)
 		}
 	}
 }
 
-// learn keeps what is new, and tells it to all neighbours but the one that it came from.
+// learn stores the new messages, and forwards them to all neighbors except the sender.
 func (n *node) learn(from string, messages []int) {
 	fresh := []int{}
-	for _, one := range messages {
-		if !n.known[one] {
-			n.known[one] = true
-			fresh = append(fresh, one)
+	for _, value := range messages {
+		if !n.known[value] {
+			n.known[value] = true
+			fresh = append(fresh, value)
 		}
 	}
 	n.order = append(n.order, fresh...)
-	for neighbour, lacks := range n.lacks {
-		if neighbour == from || len(fresh) == 0 {
+	for neighbor, pending := range n.pending {
+		if neighbor == from || len(fresh) == 0 {
 			continue
 		}
-		for _, one := range fresh {
-			lacks[one] = true
+		for _, value := range fresh {
+			pending[value] = true
 		}
-		n.send(neighbour, body{Type: "gossip", Messages: &fresh})
+		n.send(neighbor, body{Type: "gossip", Messages: &fresh})
 	}
 }
 
-// remind tells each neighbour once more what it has not acknowledged.
-func (n *node) remind() {
-	for neighbour, lacks := range n.lacks {
+// resend sends each neighbor the messages that it has not acknowledged.
+func (n *node) resend() {
+	for neighbor, pending := range n.pending {
 		messages := []int{}
-		for one := range lacks {
-			messages = append(messages, one)
+		for value := range pending {
+			messages = append(messages, value)
 		}
 		if len(messages) > 0 {
-			n.send(neighbour, body{Type: "gossip", Messages: &messages})
+			n.send(neighbor, body{Type: "gossip", Messages: &messages})
 		}
 	}
 }

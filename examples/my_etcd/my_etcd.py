@@ -1,4 +1,4 @@
-"""etcd as a system of one's own: what its nodes run, and how clients speak to them."""
+"""A plugin for etcd, written as an example of how to add a database to splitbrain."""
 
 import json
 from base64 import b64decode, b64encode
@@ -8,48 +8,52 @@ import splitbrain as sb
 
 
 class Client:
-    """One session.  It may block: each session has a thread of its own."""
+    """A connection to one node. Methods may block, because each client has its own thread."""
 
     def __init__(self, address, timeout_s):
-        self.link = HTTPConnection(address, timeout=timeout_s)
+        self.connection = HTTPConnection(address, timeout=timeout_s)
 
     def get(self, key):
-        """The value; None if the key is absent."""
-        found = self.ask("range", {"key": told(key)}).get("kvs")
-        return json.loads(b64decode(found[0]["value"])) if found else None
+        """Return the value, or None if the key is absent."""
+        entries = self.request("range", {"key": to_base64(key)}).get("kvs")
+        return json.loads(b64decode(entries[0]["value"])) if entries else None
 
     def put(self, key, value):
-        self.ask("put", {"key": told(key), "value": told(json.dumps(value))})
+        self.request("put", {"key": to_base64(key), "value": to_base64(json.dumps(value))})
 
-    def ask(self, what, body):
-        """One request of etcd's JSON gateway."""
+    def request(self, operation, body):
+        """Send one request to etcd's JSON gateway, and return the response."""
         try:
-            self.link.request("POST", f"/v3/kv/{what}", json.dumps(body))
-            answer = self.link.getresponse()
-            status, said = answer.status, json.loads(answer.read())
+            self.connection.request("POST", f"/v3/kv/{operation}", json.dumps(body))
+            response = self.connection.getresponse()
+            status, payload = response.status, json.loads(response.read())
         except (OSError, ValueError, HTTPException) as error:
-            self.link.close()
-            undone = what == "range" or isinstance(error, ConnectionRefusedError)
-            kind = sb.Definite if undone else sb.Undetermined
-            raise kind("no-answer", str(error)) from error
-        if status != 200:  # it may have been done all the same: etcdserver: request timed out
-            raise sb.Undetermined("error", said["error"])
-        return said
+            self.connection.close()
+            # A read changes nothing, and a refused connection sends nothing.
+            if operation == "range" or isinstance(error, ConnectionRefusedError):
+                raise sb.Definite("no-answer", str(error)) from error
+            raise sb.Undetermined("no-answer", str(error)) from error
+        if status != 200:
+            # After an error such as "request timed out", the write may still take effect.
+            raise sb.Undetermined("error", payload["error"])
+        return payload
 
 
-def told(text):
+def to_base64(text):
     return b64encode(text.encode()).decode()
 
 
 class MyEtcd(sb.ProgramSystem):
-    """The test starts its nodes, each with one program."""
+    """An etcd cluster with one member on each node."""
 
-    name, client, needs = "my-etcd", Client, {"etcd": "etcd-server"}
-    ports = ("peer",)  # beside that for clients
-    same_addresses = True  # members know each other by one address each
+    name = "my-etcd"
+    client = Client
+    needs = {"etcd": "etcd-server"}  # the required program, and its Debian package
+    ports = ("peer",)  # in addition to the client port
+    same_addresses = True  # each member has one peer address, which all others use
 
     def program(self, spec, node, links):
-        """What a node runs; a kill leaves what is in its ``data_dir``."""
+        """Return a node's command. Files in ``node.data_dir`` survive a kill."""
         peers = {node.name: node.ports["peer"], **links.at("peer")}
         cluster = ",".join(f"{name}=http://{address}" for name, address in peers.items())
         argv = ["etcd", "--name", node.name, "--data-dir", node.data_dir]

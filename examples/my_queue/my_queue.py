@@ -1,4 +1,4 @@
-"""Redis as if splitbrain did not know it: keys with values, and lists as queues.
+"""An example plugin that tests Redis both as a key-value store and as a queue.
 
 splitbrain run queue --load examples/my_queue/my_queue.py --system my-queue --nodes 1 --nemesis kill
 """
@@ -11,7 +11,10 @@ import splitbrain as sb
 
 
 class Client:
-    """One session, with the methods of both vocabularies.  What redis raises leaves it open."""
+    """A connection with the methods of both the ``kv`` and the ``queue`` vocabulary.
+
+    Errors from the driver are not caught, so splitbrain records their outcome as unknown.
+    """
 
     def __init__(self, address, timeout_s):
         url = f"redis://{address}"
@@ -33,15 +36,17 @@ class Client:
         return json.loads(element)
 
     def drain(self, queue):
-        """All that is left, in one transaction."""
+        """Remove and return all remaining elements, in one transaction."""
         elements, _ = self.redis.pipeline().lrange(queue, 0, -1).delete(queue).execute()
         return [json.loads(element) for element in elements]
 
 
 class MyQueue(sb.ProgramSystem):
-    """One server, which has each change on disk before it answers."""
+    """A single Redis server that fsyncs each change before it responds."""
 
-    name, client, needs = "my-queue", Client, {"redis-server": "redis-server"}
+    name = "my-queue"
+    client = Client
+    needs = {"redis-server": "redis-server"}  # the required program, and its Debian package
     vocabularies = frozenset({"kv", "queue"})
 
     def program(self, spec, node, links):

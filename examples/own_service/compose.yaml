@@ -1,17 +1,18 @@
-# Three nodes of the service on one machine, for you to try (docker-compose, the older program, does as well
-# as docker compose):
+# Runs three nodes of the service on one machine. The older docker-compose command also works.
 #
 #     docker compose up --build -d
 #     curl -X PUT -d '{"value": 1}' http://127.0.0.1:8002/x
 #     curl http://127.0.0.1:8003/x
 #     docker compose down --volumes
 #
-# and for splitbrain to test while it runs:
+# To test the containers while they are running:
 #
 #     splitbrain run own-kv --load own_service.py --system own-service --on docker --compose own_service
 #
-# OWN_SERVICE_IMAGE names the image; BASE_IMAGE, any with python3, what it is built from;
-# OWN_SERVICE_FLAGS=--stale breaks the promise.
+# Environment variables:
+#     OWN_SERVICE_IMAGE   the name of the image to build
+#     BASE_IMAGE          the image to build on, which must contain python3
+#     OWN_SERVICE_FLAGS   extra flags for the server; --stale enables a stale-read bug
 x-node: &node
   image: "${OWN_SERVICE_IMAGE:-own-service}"
   build:

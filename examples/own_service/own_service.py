@@ -1,4 +1,4 @@
-"""A test of server.py: how nodes are started, how clients speak to them, what clients do."""
+"""A splitbrain plugin for server.py. It defines a client, a system and a workload."""
 
 import json
 from http.client import HTTPConnection, HTTPException
@@ -10,47 +10,49 @@ SERVER = Path(__file__).with_name("server.py").read_bytes()
 
 
 class Client:
-    """A session with one node.  It may block: each session has a thread of its own."""
+    """A connection to one node. Methods may block, because each client has its own thread."""
 
     def __init__(self, address, timeout_s):
-        self.link = HTTPConnection(address, timeout=timeout_s)
+        self.connection = HTTPConnection(address, timeout=timeout_s)
 
     def get(self, key):
-        return self.ask("GET", key)
+        return self.request("GET", key)
 
     def put(self, key, value):
-        self.ask("PUT", key, {"value": value})
+        self.request("PUT", key, {"value": value})
 
     def cas(self, key, old, new):
-        self.ask("POST", key, {"old": old, "new": new})
+        self.request("POST", key, {"old": old, "new": new})
 
-    def ask(self, method, key, body=None):
-        """The value, or ``Definite`` if it was not done, or ``Undetermined`` if nobody knows."""
+    def request(self, method, key, body=None):
+        """Raise Definite if the request had no effect, Undetermined if it may have had one."""
         try:
-            self.link.request(method, f"/{key}", json.dumps(body))
-            answer = self.link.getresponse()
-            status, said = answer.status, json.loads(answer.read())
+            self.connection.request(method, f"/{key}", json.dumps(body))
+            response = self.connection.getresponse()
+            status, payload = response.status, json.loads(response.read())
         except (OSError, ValueError, HTTPException) as error:
             status = 503 if isinstance(error, ConnectionRefusedError) else 504
-            said = {"error": str(error)}
+            payload = {"error": str(error)}
         finally:
-            self.link.close()
+            self.connection.close()
         if status == 409:
-            raise sb.Definite("cas-mismatch", observed=said["value"])
-        if status == 503 or (status != 200 and method == "GET"):
-            raise sb.Definite("unavailable", said["error"])
+            raise sb.Definite("cas-mismatch", observed=payload["value"])
+        if status == 503 or (status != 200 and method == "GET"):  # a read changes nothing
+            raise sb.Definite("unavailable", payload["error"])
         if status != 200:
-            raise sb.Undetermined("no-answer", said["error"])
-        return said.get("value")
+            raise sb.Undetermined("no-answer", payload["error"])
+        return payload.get("value")
 
 
 class OwnService(sb.ProgramSystem):
-    """The service; the first node is its primary, which faults aim at more often."""
+    """A key-value service whose first node is the primary."""
 
-    name, client, election_s = "own-service", Client, 0.5
+    name = "own-service"
+    client = Client
+    election_s = 0.5  # the time scale of faults, in seconds
 
     def program(self, spec, node, links):
-        """What a node runs.  It dials the others by ``links``, which can be cut."""
+        """Return a node's command. Peers connect through ``links``, which partitions cut."""
         peers = ",".join(f"{name}={address}" for name, address in links.items())
         argv = ["python3", f"{node.config_dir}/server.py", "--name", node.name]
         argv += ["--listen", node.address, "--data", node.data_dir]
@@ -59,11 +61,11 @@ class OwnService(sb.ProgramSystem):
         return sb.Program(name="kv", argv=tuple(argv), files={"server.py": SERVER})
 
     async def primaries(self, spec, testbed):
-        return spec.nodes[:1]
+        return spec.nodes[:1]  # faults target these nodes more often
 
 
 def own_kv(spec):
-    """Reads, writes and compare-and-swaps of 50 keys, which must be linearizable."""
+    """Read, write and compare-and-swap 50 keys, and check for linearizability."""
     return sb.Workload(
         name="own-kv",
         vocabulary="kv",
@@ -71,10 +73,10 @@ def own_kv(spec):
         client=sb.KvClient,
         checkers={"linearizable": sb.LinearizableChecker("cas-register")},
         functions=("read", "write", "cas"),
-        answers=frozenset({"cas-mismatch"}),
+        answers=frozenset({"cas-mismatch"}),  # a normal result, not an outage
     )
 
 
 SYSTEMS = {"own-service": OwnService}
 WORKLOADS = {"own-kv": own_kv}
-OPTIONS = {"stale": "own-service: nodes answer reads from a copy that they take once a second"}
+OPTIONS = {"stale": "own-service: serve reads from a cache that is refreshed once a second"}

@@ -1,15 +1,16 @@
-r"""A key-value service of a few nodes, such as you might have.  It knows nothing of splitbrain.
+r"""A small multi-node key-value service. It does not depend on splitbrain.
 
     python3 server.py --name n2 --listen 127.0.0.1:8002 --data /var/lib/kv \
         --peers n1=127.0.0.1:8001,n3=127.0.0.1:8003 --primary n1
 
-    GET  /KEY                              200 {"value": ...}, null for a key that is absent
-    PUT  /KEY  {"value": ...}              200 {}
-    POST /KEY  {"old": ..., "new": ...}    200 {}, or 409 {"value": ...} where that is not old
-    503: it was not done                   504: nobody knows whether it was done
+    GET  /KEY                            200 {"value": ...}; the value is null if the key is absent
+    PUT  /KEY  {"value": ...}            200 {}
+    POST /KEY  {"old": ..., "new": ...}  200 {}, or 409 {"value": ...} if the value is not "old"
 
-The primary has the data, and fsyncs a log of every change before it answers.  The others pass requests
-on to it.  With ``--stale`` a node answers reads from a copy that it takes once a second.
+Status 503 means that the request had no effect. Status 504 means that its outcome is unknown.
+
+The primary holds the data, and fsyncs each change to a log before it responds. The other nodes
+forward requests to it. ``--stale`` adds a deliberate bug: every node serves reads from a cache.
 """
 
 import argparse
@@ -23,23 +24,23 @@ from pathlib import Path
 
 
 class Primary:
-    """The data, and its log: a line ``[key, value]`` for each change."""
+    """Holds the data, and logs each change as a line ``[key, value]``."""
 
     def __init__(self, directory):
-        self.lock, self.data, whole = threading.Lock(), {}, 0
+        self.lock = threading.Lock()
+        self.data = {}
         self.log = (Path(directory) / "log.jsonl").open("a+b")
         self.log.seek(0)
+        valid_bytes = 0
         for line in self.log.read().splitlines(keepends=True):
-            if line.endswith(
-                b"\n"
-            ):  # else a kill has torn it, and nobody was told that it was done
+            if line.endswith(b"\n"):  # an incomplete last line was never acknowledged
                 key, value = json.loads(line)
                 self.data[key] = value
-                whole += len(line)
-        self.log.truncate(whole)
+                valid_bytes += len(line)
+        self.log.truncate(valid_bytes)
 
-    def do(self, method, key, body):
-        """The status and the answer to a request."""
+    def execute(self, method, key, body):
+        """Execute a request, and return the status and the body of the response."""
         with self.lock:
             value = self.data.get(key)
             if method == "GET":
@@ -55,66 +56,65 @@ class Primary:
 
 
 class Secondary:
-    """Passes requests on to the primary."""
+    """Forwards requests to the primary."""
 
     def __init__(self, primary):
         self.primary = primary
 
-    def do(self, method, key, body):
-        """What the primary says; if it says nothing, whether it may have heard."""
-        link = HTTPConnection(self.primary, timeout=1.0)
+    def execute(self, method, key, body):
+        """Return the primary's response, 503 if nothing was sent, or 504 if nothing came back."""
+        connection = HTTPConnection(self.primary, timeout=1.0)
         try:
-            link.connect()
+            connection.connect()
         except OSError as error:
-            return 503, {"error": f"no connection to the primary: {error}"}
+            return 503, {"error": f"cannot connect to the primary: {error}"}
         try:
-            link.request(method, f"/{key}", json.dumps(body))
-            answer = link.getresponse()
-            return answer.status, json.loads(answer.read())
+            connection.request(method, f"/{key}", json.dumps(body))
+            response = connection.getresponse()
+            return response.status, json.loads(response.read())
         except (OSError, ValueError, HTTPException) as error:
-            return 504, {"error": f"no answer of the primary: {error}"}
+            return 504, {"error": f"no response from the primary: {error}"}
         finally:
-            link.close()
+            connection.close()
 
 
-class Stale:
-    """Answers reads from a copy; passes the rest on to the node that it stands before."""
+class StaleCache:
+    """Wraps a node, and serves its reads from a cache that is refreshed once a second."""
 
     def __init__(self, node):
-        self.node, self.copy = node, {}
-        threading.Thread(target=self.follow, daemon=True).start()
+        self.node, self.cache = node, {}
+        threading.Thread(target=self.refresh_forever, daemon=True).start()
 
-    def follow(self):
-        """Take a copy once a second."""
+    def refresh_forever(self):
         while True:
-            status, answer = self.node.do("GET", "", None)
-            self.copy = answer["value"] if status == 200 else self.copy
+            status, payload = self.node.execute("GET", "", None)  # GET / returns all keys
+            self.cache = payload["value"] if status == 200 else self.cache
             time.sleep(1.0)
 
-    def do(self, method, key, body):
-        """Reads are quick, and old."""
+    def execute(self, method, key, body):
         if method == "GET" and key:
-            return 200, {"value": self.copy.get(key)}
-        return self.node.do(method, key, body)
+            return 200, {"value": self.cache.get(key)}
+        return self.node.execute(method, key, body)
 
 
 class Handler(BaseHTTPRequestHandler):
-    """HTTP around ``do``."""
+    """Passes each HTTP request to the node's ``execute``."""
 
     node = None
 
     def do_GET(self):
-        """One request, of any method."""
-        body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
-        status, answer = self.node.do(self.command, self.path[1:], json.loads(body or b"null"))
+        body = json.loads(
+            self.rfile.read(int(self.headers.get("Content-Length", 0))) or b"null"
+        )
+        status, payload = self.node.execute(self.command, self.path[1:], body)
         self.send_response(status)
         self.end_headers()
-        self.wfile.write(json.dumps(answer).encode())
+        self.wfile.write(json.dumps(payload).encode())
 
     do_PUT = do_POST = do_GET
 
-    def log_message(self, *words):
-        """Say nothing of each request."""
+    def log_message(self, *args):
+        """Disable the access log."""
 
 
 if __name__ == "__main__":
@@ -122,11 +122,10 @@ if __name__ == "__main__":
     for option in ("--name", "--listen", "--data", "--peers", "--primary"):
         parser.add_argument(option, required=True)
     parser.add_argument("--stale", action="store_true")
-    given = parser.parse_args()
-    peers = dict(peer.split("=") for peer in given.peers.split(",") if peer)
-    primary = given.name == given.primary
-    Handler.node = Primary(given.data) if primary else Secondary(peers[given.primary])
-    Handler.node = Stale(Handler.node) if given.stale else Handler.node
+    args = parser.parse_args()
+    peers = dict(peer.split("=") for peer in args.peers.split(",") if peer)
+    node = Primary(args.data) if args.name == args.primary else Secondary(peers[args.primary])
+    Handler.node = StaleCache(node) if args.stale else node
     ThreadingHTTPServer.request_queue_size = 128
-    host, port = given.listen.split(":")
+    host, port = args.listen.split(":")
     ThreadingHTTPServer((host, int(port)), Handler).serve_forever()

@@ -1,5 +1,5 @@
-// A client program for splitbrain, which speaks to Redis: one session, one connection, nothing but the
-// standard library.  Questions come as lines of JSON on standard input, answers go to standard output.
+// A splitbrain client program for Redis that uses only the standard library. Each process is one
+// session with one connection. It reads requests as JSON lines from stdin, and writes replies to stdout.
 //
 //	go build -o redis-client .
 //	splitbrain run register --endpoints 127.0.0.1:6379 --client-program ./redis-client
@@ -24,23 +24,24 @@ type message struct {
 
 type body map[string]any
 
-// The protocol's errors that this program needs.
+// Error codes of the client program protocol.
 const (
-	unavailable = 11 // certainly not done
-	crash       = 13 // nobody knows
-	absent      = 20
-	differs     = 22
+	notSupported = 10
+	unavailable  = 11 // the operation certainly had no effect
+	crash        = 13 // the outcome is unknown
+	keyAbsent    = 20
+	casMismatch  = 22
 )
 
 func failure(code int, text string) body {
 	return body{"type": "error", "code": code, "text": text}
 }
 
-// Redis runs a script as a whole, so nobody comes between the comparison and the write.
-// A comparison with null asks for a key that is not there yet.
-const cas = `local seen = redis.call('GET', KEYS[1])
-if not seen and ARGV[1] ~= 'null' then return 'absent' end
-if seen and seen ~= ARGV[1] then return seen end
+// Redis runs a script atomically, so no other client can write between the comparison and the SET.
+// An expected value of null means that the key must not exist.
+const cas = `local current = redis.call('GET', KEYS[1])
+if not current and ARGV[1] ~= 'null' then return 'absent' end
+if current and current ~= ARGV[1] then return current end
 redis.call('SET', KEYS[1], ARGV[2])
 return 'done'`
 
@@ -49,69 +50,69 @@ type session struct {
 	in   *bufio.Reader
 }
 
-func (s *session) do(asked body) body {
-	key, _ := asked["key"].(string)
-	switch asked["type"] {
+func (s *session) handle(request body) body {
+	key, _ := request["key"].(string)
+	switch request["type"] {
 	case "init":
-		conn, err := net.Dial("tcp", asked["address"].(string))
+		conn, err := net.Dial("tcp", request["address"].(string))
 		if err != nil {
 			return failure(unavailable, err.Error())
 		}
 		s.conn, s.in = conn, bufio.NewReader(conn)
 		if password := os.Getenv("REDISCLI_AUTH"); password != "" {
-			if _, refused := s.call("AUTH", password); refused != nil {
-				return refused
+			if _, errorReply := s.call("AUTH", password); errorReply != nil {
+				return errorReply
 			}
 		}
 		return body{"type": "init_ok"}
 	case "read":
-		seen, refused := s.call("GET", key)
-		if refused != nil {
-			return refused
+		current, errorReply := s.call("GET", key)
+		if errorReply != nil {
+			return errorReply
 		}
-		if seen == nil {
-			return failure(absent, "")
+		if current == nil {
+			return failure(keyAbsent, "")
 		}
-		return body{"type": "read_ok", "value": json.RawMessage(*seen)}
+		return body{"type": "read_ok", "value": json.RawMessage(*current)}
 	case "write":
-		if _, refused := s.call("SET", key, text(asked["value"])); refused != nil {
-			return refused
+		if _, errorReply := s.call("SET", key, toJSON(request["value"])); errorReply != nil {
+			return errorReply
 		}
 		return body{"type": "write_ok"}
 	case "cas":
-		seen, refused := s.call("EVAL", cas, "1", key, text(asked["from"]), text(asked["to"]))
+		current, errorReply := s.call("EVAL", cas, "1", key, toJSON(request["from"]), toJSON(request["to"]))
 		switch {
-		case refused != nil:
-			return refused
-		case *seen == "absent":
-			return failure(absent, "")
-		case *seen != "done":
-			told := failure(differs, "")
-			told["value"] = json.RawMessage(*seen) // what was there is judged, too
-			return told
+		case errorReply != nil:
+			return errorReply
+		case *current == "absent":
+			return failure(keyAbsent, "")
+		case *current != "done":
+			reply := failure(casMismatch, "")
+			reply["value"] = json.RawMessage(*current) // the checker also verifies this value
+			return reply
 		}
 		return body{"type": "cas_ok"}
 	case "delete":
-		if _, refused := s.call("DEL", key); refused != nil {
-			return refused
+		if _, errorReply := s.call("DEL", key); errorReply != nil {
+			return errorReply
 		}
 		return body{"type": "delete_ok"}
 	}
-	return failure(10, "not supported")
+	return failure(notSupported, "not supported")
 }
 
-// call sends one command.  A reply that is an error says that it was not done; no reply says nothing.
-func (s *session) call(words ...string) (*string, body) {
-	command := fmt.Sprintf("*%d\r\n", len(words))
-	for _, word := range words {
-		command += fmt.Sprintf("$%d\r\n%s\r\n", len(word), word)
+// call sends one command.  An error reply means that it failed. Without a reply, the outcome is unknown.
+func (s *session) call(args ...string) (*string, body) {
+	command := fmt.Sprintf("*%d\r\n", len(args))
+	for _, arg := range args {
+		command += fmt.Sprintf("$%d\r\n%s\r\n", len(arg), arg)
 	}
 	if _, err := io.WriteString(s.conn, command); err != nil {
 		return nil, failure(crash, err.Error())
 	}
-	reply, err := s.reply()
-	var refusal refusal
-	if errors.As(err, &refusal) {
+	reply, err := s.readReply()
+	var rejected redisError
+	if errors.As(err, &rejected) {
 		return nil, failure(unavailable, err.Error())
 	}
 	if err != nil {
@@ -120,11 +121,11 @@ func (s *session) call(words ...string) (*string, body) {
 	return reply, nil
 }
 
-type refusal string
+type redisError string
 
-func (r refusal) Error() string { return string(r) }
+func (r redisError) Error() string { return string(r) }
 
-func (s *session) reply() (*string, error) {
+func (s *session) readReply() (*string, error) {
 	line, err := s.in.ReadString('\n')
 	if err != nil {
 		return nil, err
@@ -134,7 +135,7 @@ func (s *session) reply() (*string, error) {
 	case '+', ':':
 		return &rest, nil
 	case '-':
-		return nil, refusal(rest)
+		return nil, redisError(rest)
 	case '$':
 		size, err := strconv.Atoi(rest)
 		if err != nil || size < 0 {
@@ -144,13 +145,13 @@ func (s *session) reply() (*string, error) {
 		if _, err := io.ReadFull(s.in, value); err != nil {
 			return nil, err
 		}
-		found := string(value[:size])
-		return &found, nil
+		result := string(value[:size])
+		return &result, nil
 	}
 	return nil, fmt.Errorf("unexpected reply %q", line)
 }
 
-func text(value any) string {
+func toJSON(value any) string {
 	encoded, _ := json.Marshal(value)
 	return string(encoded)
 }
@@ -158,14 +159,14 @@ func text(value any) string {
 func main() {
 	var s session
 	lines, out := json.NewDecoder(os.Stdin), json.NewEncoder(os.Stdout)
-	lines.UseNumber() // as they were written: the server compares texts
+	lines.UseNumber() // keep the text of numbers, because Redis compares strings
 	for {
-		var asked message
-		if err := lines.Decode(&asked); err != nil {
+		var request message
+		if err := lines.Decode(&request); err != nil {
 			return // the test is over
 		}
-		answer := s.do(asked.Body)
-		answer["in_reply_to"] = asked.Body["msg_id"]
-		out.Encode(message{Src: asked.Dest, Dest: asked.Src, Body: answer})
+		reply := s.handle(request.Body)
+		reply["in_reply_to"] = request.Body["msg_id"]
+		out.Encode(message{Src: request.Dest, Dest: request.Src, Body: reply})
 	}
 }

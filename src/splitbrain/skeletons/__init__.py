@@ -1,1 +1,1 @@
-"""What ``splitbrain new`` writes, and what it speaks to until the user's own system is in place."""
+"""The templates of ``splitbrain new``, and the stand-in server that a generated plugin tests."""

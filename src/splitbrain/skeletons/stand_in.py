@@ -1,17 +1,17 @@
-"""A small database server, so that a new test runs before it has a database of its own.
+"""A small database server that a generated plugin tests until you connect your own system.
 
     python3 -m splitbrain.skeletons.stand_in 127.0.0.1:8000 /tmp/data
 
-It is SQLite behind HTTP, and loses nothing in a kill.  Each connection is a session; when it ends, its
-open transaction is rolled back.
+The server exposes SQLite over HTTP, and loses no acknowledged write when it is killed. Each
+connection is a session. When a connection closes, its open transaction is rolled back.
 
-    GET    /KEY                              {"value": ...}, null for a key that is absent
+    GET    /KEY                              {"value": ...}; null if the key is absent
     PUT    /KEY  {"value": ...}              {}
-    POST   /KEY  {"old": ..., "new": ...}    {}, or 409 {"value": ...} if the value is another
+    POST   /KEY  {"old": ..., "new": ...}    {}, or 409 {"value": ...} if the value is not "old"
     DELETE /KEY                              {}
     POST   /     {"sql": ..., "values": []}  {"names", "rows", "count"}, or 400 {"error", "text"}
 
-``connect`` is a driver for the last one, according to PEP 249.
+``connect`` is a PEP 249 driver for the SQL endpoint. ``running`` starts a server for a test.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ _PUT = "INSERT INTO items VALUES (?, ?) ON CONFLICT (key) DO UPDATE SET value = 
 
 
 class _Session(BaseHTTPRequestHandler):
-    """One connection."""
+    """Handles one connection."""
 
     protocol_version = "HTTP/1.1"
     disable_nagle_algorithm = True
@@ -45,7 +45,7 @@ class _Session(BaseHTTPRequestHandler):
 
     def handle(self) -> None:
         """Handle all requests of the connection."""
-        with contextlib.closing(_opened(self.file)) as self.database:
+        with contextlib.closing(_open_database(self.file)) as self.database:
             super().handle()
 
     def do_GET(self) -> None:
@@ -54,25 +54,25 @@ class _Session(BaseHTTPRequestHandler):
             self.rfile.read(int(self.headers.get("Content-Length", 0))) or b"{}"
         )
         try:
-            status, reply = self.carry_out(self.path[1:], request)
+            status, reply = self.execute(self.path[1:], request)
         except sqlite3.Error as error:
             status, reply = 400, {"error": type(error).__name__, "text": str(error)}
-        answer = json.dumps(reply).encode()
+        body = json.dumps(reply).encode()
         self.send_response(status)
-        self.send_header("Content-Length", str(len(answer)))
+        self.send_header("Content-Length", str(len(body)))
         self.end_headers()
-        self.wfile.write(answer)
+        self.wfile.write(body)
 
-    do_PUT = do_POST = do_DELETE = do_GET  # noqa: N815 - http.server looks for these names
+    do_PUT = do_POST = do_DELETE = do_GET  # noqa: N815  # http.server requires these names
 
-    def carry_out(self, key: str, request: Mapping[str, Any]) -> tuple[int, Mapping[str, Any]]:
-        """The status and the answer."""
+    def execute(self, key: str, request: Mapping[str, Any]) -> tuple[int, Mapping[str, Any]]:
+        """Execute a request, and return the status and the body of the response."""
         if not key:
-            # SQLite does not queue for locks, so that a longer wait may never end.
+            # SQLite does not grant locks in order, so a longer wait could starve this session.
             self.database.execute("PRAGMA busy_timeout = 200")
-            done = self.database.execute(request["sql"], request["values"])
-            names = [column[0] for column in done.description or ()]
-            return 200, {"names": names, "rows": done.fetchall(), "count": done.rowcount}
+            cursor = self.database.execute(request["sql"], request["values"])
+            names = [column[0] for column in cursor.description or ()]
+            return 200, {"names": names, "rows": cursor.fetchall(), "count": cursor.rowcount}
         if self.command == "GET":
             return 200, {"value": self.value(key)}
         self.database.execute("BEGIN IMMEDIATE")
@@ -87,24 +87,24 @@ class _Session(BaseHTTPRequestHandler):
             return 200, {}
 
     def value(self, key: str) -> Any:
-        """What is stored, or None."""
+        """Return the stored value, or None."""
         row = self.database.execute("SELECT value FROM items WHERE key = ?", (key,)).fetchone()
         return json.loads(row[0]) if row else None
 
-    def log_message(self, *words: Any) -> None:
-        """Log no requests."""
+    def log_message(self, *args: Any) -> None:
+        """Disable the access log."""
 
 
-def _opened(file: Path) -> sqlite3.Connection:
+def _open_database(file: Path) -> sqlite3.Connection:
     database = sqlite3.connect(file, timeout=5.0, isolation_level=None)
-    database.execute("PRAGMA synchronous = NORMAL")  # a kill of the process loses nothing
+    database.execute("PRAGMA synchronous = NORMAL")  # enough to survive a killed process
     return database
 
 
 def serve(address: str, directory: str) -> None:
-    """Serve the database in ``directory`` until the end."""
+    """Serve the database in ``directory`` at ``address`` (``host:port``) until the process exits."""
     file = Path(directory, "data.sqlite")
-    with contextlib.closing(_opened(file)) as database:
+    with contextlib.closing(_open_database(file)) as database:
         database.execute("PRAGMA journal_mode = WAL")
         database.execute("CREATE TABLE IF NOT EXISTS items (key TEXT PRIMARY KEY, value TEXT)")
     host, _, port = address.rpartition(":")
@@ -114,18 +114,22 @@ def serve(address: str, directory: str) -> None:
 
 @contextlib.contextmanager
 def running(directory: Path) -> Iterator[str]:
-    """Run a server on a free port, for tests of existing servers; yields its address."""
-    with socket.socket() as free:
-        free.bind(("127.0.0.1", 0))
-        address = f"127.0.0.1:{free.getsockname()[1]}"
+    """Run a stand-in server on a free local port for the duration of a ``with`` block.
+
+    The server stores its data in ``directory``. The context manager yields the server's address as
+    ``host:port``, which you can pass to ``--endpoints``.
+    """
+    with socket.socket() as sock:
+        sock.bind(("127.0.0.1", 0))
+        address = f"127.0.0.1:{sock.getsockname()[1]}"
     server = subprocess.Popen([sys.executable, "-m", __name__, address, str(directory)])
     try:
         while server.poll() is None:
             with (
                 contextlib.suppress(OSError),
-                contextlib.closing(HTTPConnection(address)) as link,
+                contextlib.closing(HTTPConnection(address)) as connection,
             ):
-                link.connect()
+                connection.connect()
                 break
             time.sleep(0.05)
         yield address
@@ -138,45 +142,48 @@ def running(directory: Path) -> Iterator[str]:
 
 
 def connect(address: str, timeout: float) -> Connection:
-    """A connection in autocommit mode; BEGIN starts a transaction.
+    """Open a PEP 249 connection to the stand-in server at ``address`` (``host:port``).
+
+    The connection is in autocommit mode; execute ``BEGIN`` to start a transaction. ``timeout`` is
+    the socket timeout in seconds.
 
     Raises:
-        sqlite3.OperationalError: the server does not answer.
+        sqlite3.OperationalError: the server cannot be reached.
     """
-    link = HTTPConnection(address, timeout=timeout)
+    connection = HTTPConnection(address, timeout=timeout)
     try:
-        link.connect()
+        connection.connect()
     except OSError as error:
-        raise sqlite3.OperationalError(f"no connection: {error}") from error
-    return Connection(link)
+        raise sqlite3.OperationalError(f"cannot connect: {error}") from error
+    return Connection(connection)
 
 
 class Connection:
-    """See PEP 249; it is its own cursor."""
+    """A PEP 249 connection that also serves as its own cursor."""
 
     description: Sequence[Sequence[str | None]] | None = None
     rowcount = -1
 
-    def __init__(self, link: HTTPConnection) -> None:
-        self._link = link
+    def __init__(self, connection: HTTPConnection) -> None:
+        self._connection = connection
         self._rows: Sequence[Any] = ()
 
     def cursor(self) -> Connection:
         return self
 
     def execute(self, sql: str, values: Sequence[Any] = ()) -> None:
-        """One statement; its values stand for question marks.
+        """Execute one statement, with ``values`` bound to its ``?`` placeholders.
 
         Raises:
-            sqlite3.Error: by the names of PEP 249.
+            sqlite3.Error: the statement failed, or the connection was lost.
         """
         try:
-            self._link.request("POST", "/", json.dumps({"sql": sql, "values": values}))
-            answer = self._link.getresponse()
-            reply = json.loads(answer.read())
+            self._connection.request("POST", "/", json.dumps({"sql": sql, "values": values}))
+            response = self._connection.getresponse()
+            reply = json.loads(response.read())
         except (OSError, HTTPException, ValueError) as error:
             raise sqlite3.OperationalError(f"connection lost: {error}") from error
-        if answer.status != 200:
+        if response.status != 200:
             raise getattr(sqlite3, reply["error"])(reply["text"])
         self.description = [(name, *[None] * 6) for name in reply["names"]] or None
         self._rows, self.rowcount = reply["rows"], reply["count"]
@@ -185,7 +192,7 @@ class Connection:
         return self._rows
 
     def close(self) -> None:
-        self._link.close()
+        self._connection.close()
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""Fills in the templates of this package: a plugin for a new system, and a test of it."""
+"""Generates a plugin for a new system, and a test for it, from the templates of this package."""
 
 from __future__ import annotations
 
@@ -16,13 +16,13 @@ _STAND_IN_ADDRESS = "127.0.0.1:8000"
 
 
 class Written(msgspec.Struct, frozen=True, kw_only=True):
-    """What was written.
+    """The files that ``write_system`` generated.
 
     Attributes:
-        system: its name for ``--system``.
-        plugin: the file for ``--load``.
-        test: the file for pytest.
-        first: the first command to type: it tests the server that comes with splitbrain.
+        system: the name to pass to ``--system``.
+        plugin: the file to pass to ``--load``.
+        test: the pytest file.
+        first: the first command to try, which tests the stand-in server.
     """
 
     system: str
@@ -34,17 +34,17 @@ class Written(msgspec.Struct, frozen=True, kw_only=True):
 def write_system(
     name: str, directory: Path, catalog: Catalog, *, endpoints: bool, sql: bool
 ) -> Written:
-    """Write both files into ``directory``; neither if one of them exists.
+    """Write a plugin and its test into ``directory``. Write nothing if either file exists.
 
     Args:
-        name: letters, digits and _; a - becomes _ in the files' names.
-        catalog: its names cannot be used again.
-        endpoints: whether the system runs already, instead of being started by the test.
-        sql: whether it speaks SQL, instead of having keys and values.
+        name: consists of letters, digits, ``_`` and ``-``. File names use ``_`` for ``-``.
+        catalog: the known systems, whose names cannot be reused.
+        endpoints: generate a plugin for an existing cluster, which the test does not start.
+        sql: generate a plugin for a SQL database instead of a key-value store.
 
     Raises:
-        RequestError: the name is malformed or taken.
-        HostError: the directory cannot be written to.
+        RequestError: the name is invalid or already in use.
+        HostError: the directory is not writable.
     """
     name = name.replace("-", "_")
     system = name.lower().replace("_", "-")
@@ -54,8 +54,8 @@ def write_system(
         test=directory / f"test_{name}.py",
         first=_first_command(name, system, endpoints=endpoints, sql=sql),
     )
-    _check_free(name, written, catalog)
-    templates = Environment(  # noqa: S701 - it writes Python
+    _validate_name(name, written, catalog)
+    templates = Environment(  # noqa: S701  # the output is Python, not HTML
         loader=PackageLoader("splitbrain", "skeletons"),
         undefined=StrictUndefined,
         trim_blocks=True,
@@ -82,7 +82,7 @@ def write_system(
 
 
 def _first_command(name: str, system: str, *, endpoints: bool, sql: bool) -> str:
-    """The first command, with line breaks so that it can be pasted from the plug-in's docstring."""
+    """Return the first command to try, wrapped to fit the plugin's docstring."""
     run = f"splitbrain run {'append' if sql else 'register'} --load {name}.py --system {system}"
     if not endpoints:
         return f"{run} \\\n    --nodes 1 --nemesis kill,pause --time-limit 20"
@@ -92,23 +92,24 @@ def _first_command(name: str, system: str, *, endpoints: bool, sql: bool) -> str
     )
 
 
-def _check_free(name: str, written: Written, catalog: Catalog) -> None:
+def _validate_name(name: str, written: Written, catalog: Catalog) -> None:
     is_identifier = name.isascii() and name.isidentifier() and name[0].isalpha()
     if not is_identifier or keyword.iskeyword(name):
         raise RequestError(
-            f"name {name!r}: it becomes a Python file, so letters, digits and _ are needed, "
-            "such as my_store"
+            f"invalid name {name!r}: expected a Python module name made of letters, digits "
+            "and _, such as my_store"
         )
     if written.system in catalog.systems:
         raise RequestError(
-            f"name {name!r}: splitbrain has a system {written.system}; choose another name, or see "
-            f"splitbrain run register --system {written.system}"
+            f"the name {name!r} is taken by the system {written.system}. Choose another "
+            "name, or test that system with: splitbrain run register --system "
+            f"{written.system}"
         )
     for path in (written.plugin, written.test):
         if path.exists():
-            raise RequestError(f"{path} is there already; choose another name, or remove it")
+            raise RequestError(f"{path} already exists. Remove it, or choose another name.")
     if importlib.util.find_spec(name) is not None:
         raise RequestError(
-            f"name {name!r}: {name}.py would hide the Python module {name}; choose another name, "
-            f"such as my_{name}"
+            f"invalid name {name!r}: {name}.py would shadow the Python module {name}. Choose "
+            f"another name, such as my_{name}."
         )
