@@ -12,8 +12,13 @@ from collections.abc import Collection, Iterator, Mapping
 from typing import Any, Self
 
 from splitbrain.checkers.budget import Budget
-from splitbrain.checkers.result_text import acknowledged, anomaly, result
-from splitbrain.checkers.time_text import when
+from splitbrain.checkers.result_text import (
+    acknowledged,
+    anomaly_from_steps,
+    counted,
+    result,
+    step,
+)
 from splitbrain.checkers.verdict import Anomaly, Result
 from splitbrain.history.history import History
 from splitbrain.history.op import Op
@@ -60,36 +65,39 @@ class BankChecker:
             "lawful": {"lost-update": wrong} if self.lawful and wrong else {},
         }
         summary = (
-            f"{len(reads)} reads of {self.accounts} accounts, each with a total of {self.total}"
+            f"every read had the correct total balance of {self.total}; "
+            f"{counted(len(reads), 'read')} of {counted(self.accounts, 'account')}"
         )
         if self.lawful and wrong:
             summary = (
-                f"{wrong} of {len(reads)} reads show a total other than {self.total}: updates "
-                "were lost, which the isolation level allows"
+                f"updates were lost, which the isolation level allows; {wrong:,} of "
+                f"{counted(len(reads), 'read')} had a total other than {self.total}"
             )
         return result("bank", anomalies, stats, summary)
 
     def _problems(self, end: Op) -> Iterator[Anomaly]:
-        who = f"process {end.process} at {when(end)}"
+        def problem(kind: str, text: str, key: str | None = None) -> Anomaly:
+            steps = [step(end, f"process {end.process} read {text}")]
+            return anomaly_from_steps(kind, steps, end, key=key, noun="account")
+
         balances = balances_of(end.value)
         is_incomplete = self._requires_all and len(balances) < len(self._names)
         if is_incomplete or not balances.keys() <= self._names:
-            text = f"{who} read the accounts {', '.join(balances) or 'none'}"
-            yield anomaly("wrong-accounts", text, end)
+            names = f"the accounts {', '.join(balances)}" if balances else "no accounts"
+            expected = ", ".join(sorted(self._names, key=lambda name: (len(name), name)))
+            yield problem("wrong-accounts", f"{names}, but the accounts are {expected}")
             return
         if None in balances.values():
             name = next(name for name, balance in balances.items() if balance is None)
-            yield anomaly("wrong-accounts", f"{who} read no balance for account {name}", end)
+            yield problem("wrong-accounts", f"no balance for account {name}")
             return
         total = sum(balances.values())
         if total != self.total:
-            text = f"{who} read balances that sum to {total}, not {self.total}"
-            yield anomaly("wrong-total", text, end)
+            yield problem("wrong-total", f"balances that sum to {total}, not {self.total}")
         negative_balances = {name: balance for name, balance in balances.items() if balance < 0}
         if negative_balances and not self.negative:
             name = min(negative_balances)
-            text = f"{who} read {negative_balances[name]} in account {name}"
-            yield anomaly("negative-balance", text, end, key=name)
+            yield problem("negative-balance", f"a balance of {negative_balances[name]}", name)
 
 
 def balances_of(value: Any) -> dict[str, Any]:

@@ -28,6 +28,7 @@ from splitbrain.checkers.verdict import (
     Anomaly,
     Checker,
     Result,
+    Step,
     sort_anomalies,
     worst,
 )
@@ -217,6 +218,16 @@ def _problems(result: Result, history: History) -> Iterator[str]:
         yield from (f"part {name}: {problem}" for problem in result_problems(part, history))
 
 
+def _is_step(line: Any) -> bool:
+    if not isinstance(line, Step):
+        return False
+    return (
+        isinstance(line.op, int)
+        and isinstance(line.time_ns, int)
+        and isinstance(line.text, str)
+    )
+
+
 def _anomaly_problems(number: int, anomaly: Anomaly, indexes: Container[int]) -> Iterator[str]:
     name = f"anomaly {number}"
     if not isinstance(anomaly.kind, str) or not anomaly.kind:
@@ -227,6 +238,8 @@ def _anomaly_problems(number: int, anomaly: Anomaly, indexes: Container[int]) ->
     if unknown_indexes:
         listed = ", ".join(repr(index) for index in unknown_indexes[:5])
         yield f"{name} names operations that the history does not hold: {listed}"
+    if not all(_is_step(line) for line in anomaly.steps):
+        yield f"the steps of {name} must be Step objects with two integers and a string"
     for field, value in (("key", anomaly.key), ("picture", anomaly.picture)):
         problem = unwritable(f"the {field} of {name}", value)
         if problem is not None:

@@ -33,15 +33,16 @@ from splitbrain.checkers.bands import fault_bands, phase_marks
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.result_text import (
     LISTED_MAX,
-    anomaly,
-    key_prefix,
+    anomaly_from_steps,
+    because,
+    counted,
     result,
     seconds,
     show,
+    step,
     unknown,
 )
-from splitbrain.checkers.time_text import when
-from splitbrain.checkers.verdict import Anomaly, CheckSettings, Result
+from splitbrain.checkers.verdict import Anomaly, CheckSettings, Result, Step
 from splitbrain.history.history import History, freeze
 from splitbrain.history.op import Op
 
@@ -142,9 +143,11 @@ class ConvergenceChecker:
         if not compared:
             text = "no key was read from two nodes after it had settled"
             return unknown("vacuous", text, stats=stats, kernel="convergence")
-        text = f"{compared} of {len(keys)} keys were read from several nodes at the end"
-        more = f"; {len(anomalies)} keys diverged; {text}"
-        return result("convergence", anomalies, stats, f"{text}, and agreed", more=more)
+        text = f"{compared:,} of {counted(len(keys), 'key')} could be compared across nodes"
+        more = f"; {counted(len(anomalies), 'key')} diverged; {text}"
+        return result(
+            "convergence", anomalies, stats, f"all nodes agreed at the end; {text}", more=more
+        )
 
 
 class FinalReads(msgspec.Struct, frozen=True):
@@ -197,22 +200,22 @@ def _divergence(reads: Sequence[_Read]) -> tuple[_Read, _Read] | None:
 
 
 def _anomaly(key: _Key, earlier: _Read, later: _Read) -> Anomaly:
-    text = (
-        f"{key_prefix(key.key)}{_read_text(earlier)}, but {_read_text(later)}, although the last "
-        "acknowledged write had ended and the last fault was healed by "
-        f"{max(0, key.quiet_ns) / 1e9:.3f} s"
-    )
+    steps = [
+        _read_step(earlier),
+        _read_step(later),
+        because("the nodes must agree once all writes have finished and all faults are healed"),
+    ]
     last_writes = [] if key.last_write is None else [key.last_write]
-    return anomaly(
-        "divergence", text, earlier.invoke, earlier.end, later.invoke, later.end, *last_writes,
+    return anomaly_from_steps(
+        "divergence", steps, earlier.invoke, earlier.end, later.invoke, later.end, *last_writes,
         key=key.key, culprit=later.end.index, quiet_ns=key.quiet_ns,
         answers={str(read.node): show(read.value) for read in key.reads},
     )  # fmt: skip
 
 
-def _read_text(read: _Read) -> str:
+def _read_step(read: _Read) -> Step:
     node = f" from node {read.invoke.node}" if read.invoke.node else ""
-    return f"process {read.invoke.process} read {show(read.value)}{node} at {when(read.end)}"
+    return step(read.end, f"process {read.invoke.process} read {show(read.value)}{node}")
 
 
 CHECKERS = {"convergence": ConvergenceChecker}

@@ -22,7 +22,15 @@ from typing import Any, Final
 
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.convergence import FinalReads, healed_ns
-from splitbrain.checkers.result_text import anomaly, result, unknown, unknown_function
+from splitbrain.checkers.result_text import (
+    anomaly_from_steps,
+    because,
+    counted,
+    result,
+    step,
+    unknown,
+    unknown_function,
+)
 from splitbrain.checkers.time_text import when
 from splitbrain.checkers.verdict import Anomaly, CheckSettings, Result
 from splitbrain.errors import BadOperation
@@ -137,7 +145,7 @@ class CounterChecker:
         agree = len({read[1].value for read in last_reads}) <= 1
         if not anomalies and (wrong_reads or (not agree and self.final is None)):
             read = (wrong_reads or last_reads)[0]
-            text = f"{_read_text(read)}, which was too early to tell whether the sum is wrong"
+            text = f"{_read_text(read)} at {when(read[1])}, when some adds may not have reached it yet"
             return unknown("too-early", text, stats=stats, kernel="counter")
         if not anomalies and not (last_reads and acknowledged_adds):
             text = "no node was read at the end" if acknowledged_adds else "no add succeeded"
@@ -151,9 +159,9 @@ class CounterChecker:
                 f"{len(unknown_adds)} adds of unknown outcome have too many sums to enumerate"
             )
             return unknown("budget", text, stats=stats, kernel="counter")
-        summary = f"{len(last_reads)} nodes agreed on the sum at the end"
+        summary = f"every node had the correct sum at the end; {counted(len(last_reads), 'final read')}"
         if not agree:
-            summary = f"{len(last_reads)} final reads differ only in adds of unknown outcome"
+            summary = "the final reads differ only by adds whose outcome is unknown"
         return result("counter", anomalies, stats, summary)
 
     def _last_reads(
@@ -180,7 +188,7 @@ def _require_integer(op: Op) -> None:
 def _read_text(read: Read) -> str:
     invoke, end = read
     who = f"node {invoke.node}" if invoke.node else f"process {invoke.process}"
-    return f"{who} read {end.value} at {when(end)}"
+    return f"{who} read {end.value}"
 
 
 def _impossible_sums(
@@ -196,17 +204,17 @@ def _impossible_sums(
             i += 1
         if not least <= read[1].value <= most:
             text = (
-                f"{_read_text(read)}, but the adds that had begun sum to at least {least} and at most "
-                f"{most}"
+                f"{_read_text(read)}, but the adds invoked so far allow only {least} to {most}"
             )
-            yield anomaly("impossible-sum", text, *read)
+            yield anomaly_from_steps("impossible-sum", [step(read[1], text)], *read)
 
 
 def _wrong_sum(read: Read, total: int, unknown_sums: Sums) -> Anomaly:
     text = f"{_read_text(read)}, but the acknowledged adds sum to {total}"
+    steps = [step(read[1], text)]
     if unknown_sums.least != unknown_sums.most:
-        text += ", and no combination of adds of unknown outcome explains the difference"
-    return anomaly("wrong-sum", text, *read)
+        steps.append(because("no combination of indeterminate adds explains the difference"))
+    return anomaly_from_steps("wrong-sum", steps, *read)
 
 
 def _divergence(settled_reads: Sequence[Read], unknown_sums: Sums) -> Iterator[Anomaly]:
@@ -214,11 +222,13 @@ def _divergence(settled_reads: Sequence[Read], unknown_sums: Sums) -> Iterator[A
         difference = later[1].value - earlier[1].value
         overlap = later[0].index < earlier[1].index
         if difference not in unknown_sums and not (overlap and -difference in unknown_sums):
-            text = (
-                f"{_read_text(earlier)}, but {_read_text(later)}, long after the last add and the "
-                "last fault"
-            )
-            yield anomaly("divergence", text, *earlier, *later)
+            steps = [
+                *(step(read[1], _read_text(read)) for read in (earlier, later)),
+                because(
+                    "the nodes must agree once all adds have finished and all faults are healed"
+                ),
+            ]
+            yield anomaly_from_steps("divergence", steps, *earlier, *later)
             return
 
 

@@ -26,8 +26,15 @@ from typing import Any, Final, Literal, NamedTuple
 import msgspec
 
 from splitbrain.checkers.budget import Budget
-from splitbrain.checkers.result_text import LISTED_MAX, anomaly, result, show, unknown
-from splitbrain.checkers.time_text import when
+from splitbrain.checkers.result_text import (
+    LISTED_MAX,
+    anomaly_from_steps,
+    because,
+    result,
+    show,
+    step,
+    unknown,
+)
 from splitbrain.checkers.transactions.transactions import OTHER
 from splitbrain.checkers.verdict import Anomaly, Checker, Result
 from splitbrain.history.history import History, freeze
@@ -87,9 +94,9 @@ class DataType:
         """The write that began last among those that the value certainly contains."""
         return None
 
-    def explain(self, key: KeyHistory, write: Write, read: str, value: Any) -> str:
-        """A sentence that reports the loss; ``read`` names the read, and ``value`` is its result."""
-        return f"{_acknowledged(write, 'wrote')}, but {read} returned {show(freeze(value))}"
+    def describe_loss(self, key: KeyHistory, write: Write, value: Any) -> tuple[str, str]:
+        """Describe what the writer did, and what the final read with result ``value`` did."""
+        return f"wrote {show(write.value)}", f"returned {show(freeze(value))}"
 
 
 class Elements(DataType):
@@ -103,8 +110,8 @@ class Elements(DataType):
         present = _elements(value)
         return _last_begun(write for write in key.writes if write.value in present)
 
-    def explain(self, key: KeyHistory, write: Write, read: str, value: Any) -> str:
-        return f"{_acknowledged(write, 'added')}, but it is missing from {read}"
+    def describe_loss(self, key: KeyHistory, write: Write, value: Any) -> tuple[str, str]:
+        return f"added {show(write.value)}", f"did not contain {show(write.value)}"
 
 
 class Register(DataType):
@@ -179,20 +186,14 @@ class Balance(DataType):
         last = _last_begun(write for write in key.writes if write.end)
         return [] if last is None else [last]
 
-    def explain(self, key: KeyHistory, write: Write, read: str, value: Any) -> str:
-        text = f"the acknowledged transfers leave {self._expected(key)}, but {read} returned {value}"
+    def describe_loss(self, key: KeyHistory, write: Write, value: Any) -> tuple[str, str]:
+        text = f"returned {value}, but the acknowledged transfers leave {self._expected(key)}"
         if any(other.end is None for other in key.writes):
-            text += ", which the transfers of unknown outcome cannot explain"
-        return text
+            text += ", and indeterminate transfers cannot explain the difference"
+        return "made the last transfer", text
 
     def _expected(self, key: KeyHistory) -> int:
         return self._opening + sum(int(write.value) for write in key.writes if write.end)
-
-
-def _acknowledged(write: Write, verb: str) -> str:
-    assert write.end is not None
-    action = f"process {write.invoke.process} {verb} {show(write.value)}"
-    return f"{action}, which was acknowledged at {when(write.end)}"
 
 
 def _elements(value: Any) -> set[Any]:
@@ -419,9 +420,9 @@ class DurabilityChecker:
             stats["lagging"] = dict(sorted(lagging.items()))
         if not lost and undecided:
             text = (
-                f"the final reads are missing {undecided:,} of {acknowledged:,} acknowledged writes, "
-                f"but not every node was read for {self._durability.catch_up_s:g} s, so replicas may "
-                "only be lagging; run the test again"
+                f"the final reads are missing {undecided:,} of {acknowledged:,} acknowledged writes; "
+                "the replicas may only be lagging, because not every node was read for "
+                f"{self._durability.catch_up_s:g} s"
             )
             return unknown("unread", text, stats=stats)
         if not lost and unread:
@@ -430,7 +431,7 @@ class DurabilityChecker:
                 f"may be lost ({len(unread):,} of {len(ledger.keys):,} keys were not read)"
             )
             return unknown("unread", text, stats=stats)
-        summary = f"none of {acknowledged:,} acknowledged writes is lost"
+        summary = f"none of the {acknowledged:,} acknowledged writes was lost"
         if lagging:
             summary += f" (still lagging: {', '.join(sorted(lagging))})"
         lost.sort(key=lambda entry: entry.write.acknowledged_at)
@@ -506,12 +507,28 @@ def _lost_write(ledger: Ledger, entry: _MissingWrite) -> Anomaly:
     _, key, write, read, present_on = entry
     assert write.end is not None
     durability = ledger.durability
-    read_text = f"the final read on {read.invoke.node} at {when(read.end)}"
-    explanation = durability.data_type.explain(ledger.keys[key], write, read_text, read.value)
-    text = f"{durability.name_key(key)}: {explanation}"
+    write_text, read_text = durability.data_type.describe_loss(
+        ledger.keys[key], write, read.value
+    )
+    node = f" on {read.invoke.node}" if read.invoke.node else ""
+    steps = [
+        step(
+            write.end,
+            f"process {write.invoke.process} {write_text}, and the write was acknowledged",
+        ),
+        step(read.end, f"the final read of {durability.name_key(key)}{node} {read_text}"),
+    ]
     if present_on:
-        text += f"; {present_on[0]} has the write, and {read.invoke.node} has later writes"
-    anomaly_key = key[0] if isinstance(key, tuple) else key
-    return anomaly(
-        "lost-write", text, write.invoke, write.end, read.invoke, read.end, key=anomaly_key
+        steps.append(
+            because(
+                f"{present_on[0]} has the write, and {read.invoke.node} is not just lagging, since "
+                "it has later writes"
+            )
+        )
+    ops = (write.invoke, write.end, read.invoke, read.end)
+    lost = anomaly_from_steps("lost-write", steps, *ops)
+    return msgspec.structs.replace(
+        lost,
+        explanation=f"{durability.name_key(key)}: {lost.explanation}",
+        key=key[0] if isinstance(key, tuple) else key,
     )

@@ -6,8 +6,14 @@ from collections.abc import Mapping
 from typing import Any
 
 from splitbrain.checkers.budget import Budget
-from splitbrain.checkers.result_text import acknowledged, anomaly, result, show
-from splitbrain.checkers.time_text import when
+from splitbrain.checkers.result_text import (
+    acknowledged,
+    anomaly_from_steps,
+    counted,
+    result,
+    show,
+    step,
+)
 from splitbrain.checkers.verdict import Result
 from splitbrain.history.history import History, freeze
 
@@ -16,22 +22,24 @@ class EchoChecker:
     """Every reply equals its request."""
 
     def check(self, history: History, options: Mapping[str, Any], budget: Budget) -> Result:
-        answers = list(acknowledged(history, "echo"))
+        replies = list(acknowledged(history, "echo"))
         anomalies = [
-            anomaly(
+            anomaly_from_steps(
                 "wrong-echo",
-                f"process {invoke.process} sent {show(freeze(invoke.value))}, but the reply was "
-                f"{show(freeze(end.value))} at {when(end)}",
+                [
+                    step(invoke, f"process {invoke.process} sent {show(freeze(invoke.value))}"),
+                    step(end, f"process {invoke.process} received {show(freeze(end.value))}"),
+                ],
                 invoke,
                 end,
             )
-            for invoke, end in answers
+            for invoke, end in replies
             if freeze(invoke.value) != freeze(end.value)
         ]
-        stats = {"answers": len(answers)}
-        return result(
-            "echo", anomalies, stats, f"{len(answers)} replies, each equal to its request"
+        summary = (
+            f"every reply matched its request; {counted(len(replies), 'reply', 'replies')}"
         )
+        return result("echo", anomalies, {"answers": len(replies)}, summary)
 
 
 CHECKERS = {"echo": EchoChecker}

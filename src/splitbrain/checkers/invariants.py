@@ -11,6 +11,8 @@ from typing import Any, Final
 
 from splitbrain.checkers.bands import value_of
 from splitbrain.checkers.budget import Budget
+from splitbrain.checkers.result_text import step
+from splitbrain.checkers.time_text import when
 from splitbrain.checkers.verdict import INVALID, VALID, Anomaly, Result
 from splitbrain.history.history import History
 from splitbrain.history.op import NEMESIS, Op
@@ -40,6 +42,7 @@ def _anomaly(op: Op) -> Anomaly:
     nodes = " and ".join(map(str, value["nodes"]))
     return Anomaly(
         kind=str(value["invariant"]),
-        explanation=f"{value['text']} ({nodes}), seen at {op.time_ns / 1e9:.3f} s",
+        explanation=f"{value['text']} ({nodes}). This was detected at {when(op)}",
         ops=(op.index,),
+        steps=(step(op, f"{value['text']} ({nodes})"),),
     )

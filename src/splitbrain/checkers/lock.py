@@ -12,8 +12,13 @@ from collections.abc import Mapping
 from typing import Any
 
 from splitbrain.checkers.budget import Budget
-from splitbrain.checkers.result_text import acknowledged, anomaly, result
-from splitbrain.checkers.time_text import when
+from splitbrain.checkers.result_text import (
+    acknowledged,
+    anomaly_from_steps,
+    counted,
+    result,
+    step,
+)
 from splitbrain.checkers.verdict import Result
 from splitbrain.history.history import History
 from splitbrain.history.op import Op
@@ -36,18 +41,25 @@ class HoldersChecker:
             last_release, last = -1, key_spans[0][2]
             for begin, release, end in key_spans:
                 if begin < last_release:
-                    text = (
-                        f"lock {key}: process {end.process} acquired it at {when(end)}, although "
-                        f"process {last.process} had held it since {when(last)}"
+                    steps = [
+                        step(last, f"process {last.process} acquired the lock"),
+                        step(
+                            end,
+                            f"process {end.process} acquired the lock while process "
+                            f"{last.process} still held it",
+                        ),
+                    ]
+                    anomalies.append(
+                        anomaly_from_steps(
+                            "two-holders", steps, last, end, key=key, noun="lock"
+                        )
                     )
-                    anomalies.append(anomaly("two-holders", text, last, end, key=key))
                 if release > last_release:
                     last_release, last = release, end
         count = sum(map(len, spans.values()))
         stats = {"locks": len(spans), "acquired": count}
-        return result(
-            "holders", anomalies, stats, f"{count} acquisitions, never two holders at once"
-        )
+        summary = f"no lock had two holders at the same time; {counted(count, 'acquisition')}"
+        return result("holders", anomalies, stats, summary)
 
 
 CHECKERS = {"lock": HoldersChecker}

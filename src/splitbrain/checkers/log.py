@@ -26,8 +26,14 @@ from typing import Any, NamedTuple
 import msgspec
 
 from splitbrain.checkers.budget import Budget
-from splitbrain.checkers.result_text import anomaly, key_prefix, result, show, unknown
-from splitbrain.checkers.time_text import when
+from splitbrain.checkers.result_text import (
+    anomaly_from_steps,
+    counted,
+    result,
+    show,
+    step,
+    unknown,
+)
 from splitbrain.checkers.verdict import Anomaly, Result
 from splitbrain.history.history import History, freeze
 from splitbrain.history.op import Op
@@ -108,7 +114,10 @@ def check_logs(logs: Mapping[Any, Log]) -> Result:
             f"no poll returned {stats['unobserved']} of {stats['sent']} acknowledged messages"
         )
         return unknown("unobserved", text, stats=stats, kernel="log")
-    summary = f"{stats['sent']} messages, each at a unique offset, none skipped"
+    summary = (
+        "every message had a unique offset, and no poll skipped one; "
+        f"{counted(stats['sent'], 'acknowledged message')}"
+    )
     return result("log", anomalies, stats, summary)
 
 
@@ -138,21 +147,21 @@ class _Analysis:
                 self._record(offset, message, poll.end)
                 self.polled.setdefault(message, (offset, poll.end))
 
-    def _anomaly(self, kind: str, text: str, *ops: Op) -> Anomaly:
-        return anomaly(kind, f"{key_prefix(self._key)}{text}", *ops, key=self._key)
+    def _anomaly(self, kind: str, *lines: tuple[Op, str]) -> Anomaly:
+        """Create an anomaly from events, each with a description of what its process did."""
+        steps = [step(op, f"process {op.process} {text}") for op, text in lines]
+        return anomaly_from_steps(kind, steps, *(op for op, _ in lines), key=self._key)
 
     def _record(self, offset: int, message: Any, end: Op) -> None:
         first_message, first_event = self._messages.setdefault(offset, (message, end))
         if first_message != message:
-            text = (
-                f"offset {offset} held {show(first_message)} at {when(first_event)} and "
-                f"{show(message)} at {when(end)}"
-            )
-            self._conflicts.append(self._anomaly("offset-conflict", text, first_event, end))
+            first = first_event, _observed(first_event, first_message, offset)
+            second = end, _observed(end, message, offset)
+            self._conflicts.append(self._anomaly("offset-conflict", first, second))
         first_offset = self._offsets.setdefault(message, offset)
         if first_offset != offset:
-            text = f"{show(message)} is at offsets {first_offset} and {offset}, as seen at {when(end)}"
-            self._conflicts.append(self._anomaly("duplicate-element", text, end))
+            text = f"{_observed(end, message, offset)}, but it is also at offset {first_offset}"
+            self._conflicts.append(self._anomaly("duplicate-element", (end, text)))
 
     def anomalies(self) -> Iterator[Anomaly]:
         yield from self._conflicts
@@ -169,15 +178,15 @@ class _Analysis:
         # If a message was sent again after a failure, the second send counts.
         sends = {s.message: s for s in sorted(self._log.sends, key=lambda s: not s.failed)}
         for message, (_, end) in self.polled.items():
-            send, text = sends.get(message), f"{show(message)} is in the log"
+            send, text = sends.get(message), f"received {show(message)}"
             if send is None:
-                yield self._anomaly("phantom-element", f"{text}, but it was never sent", end)
+                yield self._anomaly("phantom-element", (end, f"{text}, which was never sent"))
             elif send.end is not None and send.failed:
-                text += ", although its send had failed"
-                yield self._anomaly("failed-write-visible", text, send.end, end)
+                failure = send.end, f"tried to send {show(message)}, but the send failed"
+                yield self._anomaly("failed-write-visible", failure, (end, text))
             elif send.invoke.index > end.index:
-                text += f" at {when(end)}, but its send began only at {when(send.invoke)}"
-                yield self._anomaly("future-read", text, end, send.invoke)
+                start = send.invoke, f"started to send {show(message)}"
+                yield self._anomaly("future-read", (end, text), start)
 
     def _unordered_sends(self) -> Iterator[Anomaly]:
         previous: dict[int, tuple[int, Op]] = {}
@@ -186,11 +195,9 @@ class _Analysis:
                 continue
             last_offset, last_end = previous.get(invoke.process, (offset, end))
             if offset < last_offset:
-                text = (
-                    f"process {invoke.process} sent {show(message)} to offset {offset} at "
-                    f"{when(end)}, after it had sent a message to offset {last_offset}"
-                )
-                yield self._anomaly("out-of-order", text, last_end, end)
+                earlier = last_end, f"sent a message to offset {last_offset}"
+                later = end, f"sent {show(message)} to the lower offset {offset}"
+                yield self._anomaly("out-of-order", earlier, later)
             previous[invoke.process] = offset, end
 
     def _unordered_polls_and_gaps(self) -> Iterator[Anomaly]:
@@ -201,36 +208,31 @@ class _Analysis:
                 continue
             start = offsets[0] if known_start is None else known_start
             if offsets != sorted(set(offsets)):
-                yield self._anomaly(
-                    "out-of-order", f"a poll returned the offsets {offsets}", end
-                )
+                text = f"polled the offsets {offsets}, which are not in ascending order"
+                yield self._anomaly("out-of-order", (end, text))
             elif offsets[0] < start:
-                text = (
-                    f"process {end.process} polled from offset {start}, but received offset "
-                    f"{offsets[0]} at {when(end)}"
-                )
-                yield self._anomaly("out-of-order", text, end)
+                text = f"polled from offset {start}, but received offset {offsets[0]}"
+                yield self._anomaly("out-of-order", (end, text))
             else:
                 first = bisect_left(all_offsets, start)
                 pairs = zip(all_offsets[first : first + len(offsets)], offsets, strict=True)
                 skipped = next((due for due, polled in pairs if due != polled), None)
                 if skipped is not None:
-                    yield self._lost(skipped, offsets[-1], end, "without it")
+                    yield self._lost(skipped, offsets[-1], end, "but skipped")
 
     def _passed_messages(self) -> Iterator[Anomaly]:
         """Messages that no poll returned, although some poll returned a later one."""
         newest, end = max(self.polled.values(), key=lambda first: first[0], default=(-1, None))
         for offset, (message, _) in self._messages.items():
             if end is not None and offset < newest and message not in self.polled:
-                yield self._lost(offset, newest, end, "and no poll ever returned it")
+                yield self._lost(offset, newest, end, "but no poll ever returned")
 
     def _lost(self, offset: int, reached: int, end: Op, detail: str) -> Anomaly:
         message, evidence = self._messages[offset]
-        text = (
-            f"{show(message)} is at offset {offset} according to the reply at {when(evidence)}, but "
-            f"process {end.process} read up to offset {reached} at {when(end)} {detail}"
+        text = f"read up to offset {reached}, {detail} {show(message)} at offset {offset}"
+        return self._anomaly(
+            "lost-element", (evidence, _observed(evidence, message, offset)), (end, text)
         )
-        return self._anomaly("lost-element", text, evidence, end)
 
     def _wrong_starts(self) -> Iterator[Anomaly]:
         newest = -1
@@ -239,9 +241,19 @@ class _Analysis:
                 # Polls that had begun by then may also have moved the consumer's offset.
                 others = (p for p in self._polls if p.invoke.index < end.index < p.end.index)
                 if all(offset < start - 1 for poll in others for offset, _ in poll.messages):
-                    text = f"process {invoke.process} started at offset {start}, after all read so far"
-                    yield self._anomaly("wrong-offset", text, invoke, end)
+                    text = (
+                        f"resumed at offset {start}, although no consumer had read offset "
+                        f"{start - 1}"
+                    )
+                    yield self._anomaly("wrong-offset", (invoke, "started a poll"), (end, text))
             newest = max([newest, *(offset for offset, _ in messages)])
+
+
+def _observed(end: Op, message: Any, offset: int) -> str:
+    """Describe a completion that shows a message at an offset."""
+    if end.f == "send":
+        return f"sent {show(message)} to offset {offset}"
+    return f"saw {show(message)} at offset {offset}"
 
 
 CHECKERS = {"log": LogChecker}

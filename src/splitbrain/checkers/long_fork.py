@@ -17,8 +17,15 @@ from itertools import pairwise
 from typing import Any
 
 from splitbrain.checkers.budget import Budget
-from splitbrain.checkers.result_text import acknowledged, anomaly, result, show
-from splitbrain.checkers.time_text import when
+from splitbrain.checkers.result_text import (
+    acknowledged,
+    anomaly_from_steps,
+    because,
+    counted,
+    result,
+    show,
+    step,
+)
 from splitbrain.checkers.verdict import Anomaly, Result
 from splitbrain.history.history import History, freeze
 from splitbrain.history.op import Op
@@ -47,24 +54,39 @@ class LongForkChecker:
                 if not fewer_keys <= more_keys:
                     first_key = min(fewer_keys - more_keys, key=str)
                     second_key = min(more_keys - fewer_keys, key=str)
-                    text = (
-                        f"group {group}: process {first.process} at {when(first)} saw the write of "
-                        f"{first_key} but not that of {second_key}, process {second.process} at "
-                        f"{when(second)} saw that of {second_key} but not that of {first_key}"
+                    steps = [
+                        step(
+                            first,
+                            f"process {first.process} saw the write to key {first_key}, but not "
+                            f"the one to key {second_key}",
+                        ),
+                        step(
+                            second,
+                            f"process {second.process} saw the write to key {second_key}, but "
+                            f"not the one to key {first_key}",
+                        ),
+                        because("neither write can have come first"),
+                    ]
+                    forks.append(
+                        anomaly_from_steps(
+                            "long-fork", steps, first, second, key=group, noun="group"
+                        )
                     )
-                    forks.append(anomaly("long-fork", text, first, second, key=group))
         count = sum(map(len, groups.values()))
         stats: dict[str, Any] = {
             "groups": len(groups),
             "reads": count,
             "partial_reads": partial,
         }
-        summary = f"{count} reads of {len(groups)} groups, all writes seen in one order"
+        summary = (
+            f"all reads observed the writes in the same order; {counted(count, 'read')} of "
+            f"{counted(len(groups), 'key group')}"
+        )
         if self.lawful and forks:
             stats["lawful"] = {"long-fork": len(forks)}
             summary = (
-                f"{len(forks)} of {count} reads saw two writes in the opposite order of another read: "
-                "long forks, which the isolation level allows"
+                f"long forks occurred, which the isolation level allows; {len(forks):,} of "
+                f"{counted(count, 'read')} disagreed with another read on the order of two writes"
             )
             forks = []
         return result("long-fork", [*_unwritten_values(history), *forks], stats, summary)
@@ -91,19 +113,21 @@ def _unwritten_values(history: History) -> Iterator[Anomaly]:
             if value is None or name in reported:
                 continue
             if write is None:
-                kind, reason = "garbage-read", "which was never written"
+                kind, reason = "garbage-read", "but no operation ever wrote that value"
             elif failed:
-                kind, reason = "failed-write-visible", "although its write failed"
+                kind, reason = "failed-write-visible", "although the write of that value failed"
             elif write.index > end.index:
-                kind, reason = "future-read", f"but its write began only at {when(write)}"
+                kind, reason = "future-read", "before the write of that value started"
             else:
                 continue
             reported.add(name)
-            text = (
-                f"group {invoke.key}: process {end.process} at {when(end)} read "
-                f"{show(freeze(value))} from key {key}, {reason}"
+            shown = show(freeze(value))
+            steps = [step(end, f"process {end.process} read {shown} from key {key}, {reason}")]
+            if write is not None:
+                steps.append(step(write, f"process {write.process} started to write {shown}"))
+            yield anomaly_from_steps(
+                kind, steps, write or end, end, key=invoke.key, noun="group", culprit=end.index
             )
-            yield anomaly(kind, text, write or end, end, key=invoke.key, culprit=end.index)
 
 
 CHECKERS = {"long-fork": LongForkChecker}

@@ -10,8 +10,7 @@ from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
 from splitbrain.checkers.budget import Budget
-from splitbrain.checkers.result_text import anomaly, result
-from splitbrain.checkers.time_text import when
+from splitbrain.checkers.result_text import anomaly_from_steps, result, step
 from splitbrain.checkers.verdict import Anomaly, Result
 from splitbrain.history.history import History
 from splitbrain.history.op import NEMESIS, Op
@@ -45,11 +44,11 @@ def _anomalies(history: History) -> Iterator[Anomaly]:
         elif _misses_table(op) and (last := last_success.pop(op.node, None)) is not None:
             node = op.node or "the system"
             detail = (op.error or "").partition(": ")[2]
-            text = (
-                f"{node} has lost the test's table, and all that was in it: at {when(last)} it served "
-                f"process {last.process}, and at {when(op)} it replied: {detail}"
-            )
-            yield anomaly(LOST_TABLE, text, last, op)
+            steps = [
+                step(last, f"{node} served process {last.process} from the test's table"),
+                step(op, f"{node} reported that the table no longer exists: {detail}"),
+            ]
+            yield anomaly_from_steps(LOST_TABLE, steps, last, op)
 
 
 CHECKERS = {LOST_TABLE: LostTableChecker}

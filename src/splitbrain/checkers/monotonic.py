@@ -16,8 +16,13 @@ from itertools import pairwise
 from typing import Any
 
 from splitbrain.checkers.budget import Budget
-from splitbrain.checkers.result_text import acknowledged, anomaly, result
-from splitbrain.checkers.time_text import when
+from splitbrain.checkers.result_text import (
+    acknowledged,
+    anomaly_from_steps,
+    counted,
+    result,
+    step,
+)
 from splitbrain.checkers.verdict import Anomaly, Result
 from splitbrain.history.history import History
 from splitbrain.history.op import Op
@@ -40,39 +45,50 @@ class MonotonicChecker:
         for invoke, end in acknowledged(history, "inc"):
             counters.setdefault(invoke.key, []).append((invoke, end))
         anomalies = [
-            violation
+            anomaly
             for key, increments in counters.items()
-            for violation in _violations(key, increments)
+            for anomaly in _violations(key, increments)
         ]
         count = sum(map(len, counters.values()))
         stats = {"counters": len(counters), "increments": count, "wrong": len(anomalies)}
-        summary = f"{count} increments of {len(counters)} counters in order"
+        summary = (
+            f"all increments were in order; {counted(count, 'increment')} of "
+            f"{counted(len(counters), 'counter')}"
+        )
         if self.lawful and anomalies:
             stats["lawful"] = len(anomalies)
-            summary = f"{len(anomalies)} of {count} increments out of order, which is allowed"
+            summary = (
+                f"updates were lost, which the isolation level allows; {len(anomalies):,} of "
+                f"{counted(count, 'increment')} were out of order"
+            )
             anomalies = []
         return result("monotonic", anomalies, stats, summary)
 
 
 def _violations(key: Any, increments: list[Increment]) -> Iterator[Anomaly]:
+    def violation(kind: str, *lines: tuple[Op, str]) -> Anomaly:
+        steps = [
+            step(op, f"process {op.process} incremented the counter to {op.value}{remark}")
+            for op, remark in lines
+        ]
+        return anomaly_from_steps(
+            kind, steps, *(op for op, _ in lines), key=key, noun="counter"
+        )
+
     first: dict[int, Op] = {}
     for _, end in increments:
         other = first.setdefault(end.value, end)
         if other is not end:
-            text = (
-                f"counter {key}: process {other.process} at {when(other)} and process "
-                f"{end.process} at {when(end)} both set it to {end.value}"
-            )
-            yield anomaly("duplicate-value", text, other, end, key=key)
+            yield violation("duplicate-value", (other, ""), (end, ""))
     commits = [((end.ext or {}).get("commit_ts"), end) for _, end in increments]
     timed = sorted((ts, end.index, end) for ts, end in commits if ts)
     for (earlier_ts, _, earlier), (later_ts, _, later) in pairwise(timed):
         if later.value < earlier.value:
-            text = (
-                f"counter {key}: the commit at timestamp {earlier_ts} set it to {earlier.value}, the "
-                f"later one at {later_ts} to {later.value}"
+            yield violation(
+                "value-order",
+                (earlier, f" with commit timestamp {earlier_ts}"),
+                (later, f" with the higher commit timestamp {later_ts}"),
             )
-            yield anomaly("value-order", text, earlier, later, key=key)
     begins = [(invoke.index, False, end) for invoke, end in increments]
     highest: Op | None = None
     for _, is_completion, end in sorted(
@@ -81,11 +97,8 @@ def _violations(key: Any, increments: list[Increment]) -> Iterator[Anomaly]:
         if is_completion:
             highest = end if highest is None or end.value > highest.value else highest
         elif highest is not None and end.value < highest.value:
-            text = (
-                f"counter {key}: process {highest.process} had set it to {highest.value} by "
-                f"{when(highest)}, but process {end.process}, which began later, set it to {end.value}"
-            )
-            yield anomaly("value-went-back", text, highest, end, key=key)
+            remark = f", although it started after the counter had reached {highest.value}"
+            yield violation("value-went-back", (highest, ""), (end, remark))
 
 
 CHECKERS = {"monotonic": MonotonicChecker}

@@ -21,6 +21,8 @@ from typing import Any
 from splitbrain.checkers.bands import Band, fault_bands, value_of
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.kinds import NODE_CRASH
+from splitbrain.checkers.result_text import step
+from splitbrain.checkers.time_text import exact, when
 from splitbrain.checkers.verdict import INVALID, VALID, Anomaly, Result
 from splitbrain.history.history import History
 from splitbrain.history.op import NEMESIS, Op
@@ -54,7 +56,7 @@ class NodeCrashChecker:
         crashes = [op for op in ends if not any(_excuses(band, op) for band in bands)]
         foreseen_counts = _by_node([op for op in ends if op not in crashes])
         stats = {"foreseen": foreseen_counts} if foreseen_counts else {}
-        summary = "no node crashed by itself"
+        summary = "no node crashed unexpectedly"
         if foreseen_counts:
             counts = ", ".join(f"{node} {count}" for node, count in foreseen_counts.items())
             summary += f"; exits caused by failing disks: {counts}"
@@ -132,17 +134,18 @@ def _anomaly(op: Op, lost_power_ns: int | None = None) -> Anomaly:
     status = value.get("exit")
     status_text = "" if status is None else f" (exit status {status})"
     if lost_power_ns is None:
-        text = f"node {op.node} crashed by itself at {op.time_ns / 1e9:.3f} s{status_text}: {reason}"
+        text = f"node {op.node} crashed at {when(op)}{status_text}: {reason}"
+        steps = (step(op, f"{op.node} crashed{status_text}: {reason}"),)
     else:
-        text = (
-            f"node {op.node} did not start again after its loss of power at "
-            f"{lost_power_ns / 1e9:.3f} s{status_text}: {fatal_line(lines_since_start(log)) or reason}"
-        )
+        failure = f"{status_text}: {fatal_line(lines_since_start(log)) or reason}"
+        text = f"node {op.node} failed to restart after a power loss at {exact(lost_power_ns)}{failure}"
+        steps = (step(op, f"{op.node} failed to restart after a power loss{failure}"),)
     return Anomaly(
         kind=NODE_CRASH,
         explanation=text,
         ops=(op.index,),
         picture={"node": op.node, "time_ns": op.time_ns, "exit": status, "log": log},
+        steps=steps,
     )
 
 

@@ -22,8 +22,7 @@ from itertools import groupby, pairwise
 from typing import Any, Final, NamedTuple
 
 from splitbrain.checkers.budget import Budget
-from splitbrain.checkers.result_text import anomaly, result, show
-from splitbrain.checkers.time_text import when
+from splitbrain.checkers.result_text import anomaly_from_steps, counted, result, show, step
 from splitbrain.checkers.verdict import Anomaly, Result
 from splitbrain.errors import UnknownName
 from splitbrain.history.history import History
@@ -76,11 +75,14 @@ class QueueChecker:
             totals["drained"] += sum(take.end.f == "drain" for take in queue.takes)
             totals["missing"] += len(queue.missing)
         taken = totals["dequeued"] + totals["drained"]
-        outcome = "each once and in order" if self._in_time else "each once"
+        outcome = "no element was lost or duplicated"
+        if self._in_time:
+            outcome = "no element was lost, duplicated or reordered"
+        counts = f"{counted(totals['enqueued'], 'element')} enqueued, {taken:,} dequeued"
         if not self._once:
             totals["redelivered"] = redelivered
-            outcome = f"none lost, {redelivered} redelivered"
-        summary = f"{totals['enqueued']} elements enqueued, {taken} dequeued, {outcome}"
+            outcome, counts = "no element was lost", f"{counts}, {redelivered:,} redelivered"
+        summary = f"{outcome}; {counts}"
         return result("queue", anomalies, totals, summary)
 
 
@@ -119,7 +121,7 @@ class _Queue:
         self.attempts: dict[Any, Op] = {}
         self.takes: list[_Take] = []
         self.first_takes: dict[Any, _Take] = {}
-        self._refusals: dict[Any, Op] = {}
+        self._failures: dict[Any, Op] = {}
         taken: set[Any] = set()
         enqueue_count = sum(op.f == "enqueue" and op.type == "ok" for op in part)
         unknown: list[int] = []
@@ -128,7 +130,7 @@ class _Queue:
             outcome = "info" if end is None else end.type
             if invoke.f == "enqueue":
                 if end is not None and outcome != "info":
-                    (self.enqueued if outcome == "ok" else self._refusals)[invoke.value] = end
+                    (self.enqueued if outcome == "ok" else self._failures)[invoke.value] = end
                 if outcome != "fail":
                     self.attempts[invoke.value] = invoke
             elif invoke.f not in ("dequeue", "drain"):
@@ -160,38 +162,42 @@ class _Queue:
         }
         self._traffic = Traffic(passages, missing, drains, unknown)
 
-    def _anomaly(self, kind: str, text: str, *ops: Op) -> Anomaly:
-        about = "" if self.key is None else f"queue {self.key}: "
-        return anomaly(kind, f"{about}{text}", *ops, key=self.key)
+    def _anomaly(self, kind: str, *lines: tuple[Op, str]) -> Anomaly:
+        """Create an anomaly from events, each with a description of what its process did."""
+        steps = [step(op, f"process {op.process} {text}") for op, text in lines]
+        return anomaly_from_steps(
+            kind, steps, *(op for op, _ in lines), key=self.key, noun="queue"
+        )
 
     def duplicates(self) -> Iterator[Anomaly]:
         for take in self.takes:
             first = self.first_takes[take.element]
             if take is not first:
-                text = f"{show(take.element)} was dequeued at {when(first.end)} and at {when(take.end)}"
-                yield self._anomaly("duplicate-element", text, first.end, take.end)
+                text = f"dequeued {show(take.element)}"
+                yield self._anomaly(
+                    "duplicate-element", (first.end, text), (take.end, f"{text} again")
+                )
 
     def phantoms(self) -> Iterator[Anomaly]:
-        """Elements that were dequeued although they cannot have been in the queue."""
+        """Yield the elements that were dequeued although they cannot have been in the queue."""
         for element, (_, _, end) in self.first_takes.items():
-            text = f"{show(element)} was dequeued at {when(end)}, "
-            attempt, refusal = self.attempts.get(element), self._refusals.get(element)
+            text = f"dequeued {show(element)}"
+            attempt, failure = self.attempts.get(element), self._failures.get(element)
             if attempt is not None and attempt.index > end.index:
-                text += (
-                    f"but process {attempt.process} began to enqueue it only at {when(attempt)}"
-                )
-                yield self._anomaly("future-read", text, end, attempt)
-            elif attempt is None and refusal is not None:
-                text += f"although its enqueue by process {refusal.process} failed at {when(refusal)}"
-                yield self._anomaly("failed-write-visible", text, refusal, end)
+                start = attempt, f"started to enqueue {show(element)}"
+                yield self._anomaly("future-read", (end, text), start)
+            elif attempt is None and failure is not None:
+                failed = failure, f"tried to enqueue {show(element)}, but the enqueue failed"
+                yield self._anomaly("failed-write-visible", failed, (end, text))
             elif attempt is None:
-                yield self._anomaly("phantom-element", f"{text}but nobody enqueued it", end)
+                yield self._anomaly(
+                    "phantom-element", (end, f"{text}, which was never enqueued")
+                )
 
     def lost_elements(self, *, in_time: bool) -> Iterator[Anomaly]:
         for element in self._traffic.lost_elements(in_time=in_time):
-            end = self.enqueued[element]
-            text = f"{show(element)}, enqueued by {when(end)}, was never dequeued"
-            yield self._anomaly("lost-element", text, end)
+            text = f"enqueued {show(element)}; it was never dequeued, although the queue was drained"
+            yield self._anomaly("lost-element", (self.enqueued[element], text))
 
     def disorder(self, *, in_time: bool) -> Iterator[Anomaly]:
         timestamps = [
@@ -215,20 +221,20 @@ class _Queue:
                 for a, b in self._traffic.overtaken_pairs()
             ]
         for first, second in overtaken:
-            text = (
-                f"{show(first.element)} was dequeued before {show(second.element)}, which had been "
-                "enqueued before it"
+            early, late = show(first.element), show(second.element)
+            yield self._anomaly(
+                "out-of-order",
+                (first.end, f"dequeued {early} ahead of {late}"),
+                (second.end, f"dequeued {late}, which had been enqueued before {early}"),
             )
-            yield self._anomaly("out-of-order", text, first.end, second.end)
         if in_time and not has_timestamps:
             lost_elements = set(self._traffic.lost_elements(in_time=True))
             for element in self._traffic.overdue_elements():
                 if element not in lost_elements:
-                    end = self.enqueued[element]
                     text = (
-                        f"later elements were dequeued before {show(element)}, in the queue by "
+                        f"enqueued {show(element)}, but later elements were dequeued before it"
                     )
-                    yield self._anomaly("out-of-order", text + when(end), end)
+                    yield self._anomaly("out-of-order", (self.enqueued[element], text))
 
 
 def _commit_ts(end: Op) -> int:

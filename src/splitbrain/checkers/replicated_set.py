@@ -29,9 +29,16 @@ from typing import Any, Final
 
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.convergence import FinalReads, healed_ns
-from splitbrain.checkers.result_text import LISTED_MAX, anomaly, result, show, unknown
+from splitbrain.checkers.result_text import (
+    LISTED_MAX,
+    anomaly_from_steps,
+    counted,
+    result,
+    show,
+    step,
+    unknown,
+)
 from splitbrain.checkers.set_full import NEVER, Read, SetFullChecker, SetObservations
-from splitbrain.checkers.time_text import when
 from splitbrain.checkers.verdict import Anomaly, CheckSettings, Result
 from splitbrain.history.history import History, freeze
 from splitbrain.history.op import Op
@@ -99,20 +106,21 @@ class ReplicatedSetChecker:
         if not count and absent_counts:
             node, number = next(iter(absent_counts.items()))
             text = (
-                f"the last read of {node} misses {number} of {len(known)} elements, but was too "
-                "early to tell"
+                f"the last read on {node} is missing {number:,} of "
+                f"{counted(len(known), 'element')}, but they may still have been in transit"
             )
             return unknown("too-early", text, stats=stats, kernel="everywhere")
         if not count and not (known and last_reads):
-            text = "no element was known" if not known else "no node was read"
+            text = "no element was acknowledged or read" if not known else "no node was read"
             return unknown("vacuous", text, stats=stats, kernel="everywhere")
         anomalies += islice(_anomalies(observations, last_reads, nodes_without), LISTED_MAX)
         more = f"; missing: {', '.join(f'{n} at {node}' for node, n in missing.items())}"
         latencies = set_result.stats["stable_latencies_s"] or {}
         summary = (
-            f"{len(last_reads)} nodes had all {len(known)} elements at the end; an element reached "
-            f"all nodes after {latencies.get('0.5', 0):.3f} s (median), "
-            f"{latencies.get('1', 0):.3f} s at most"
+            f"every node had every element at the end; {counted(len(known), 'element')} on "
+            f"{counted(len(last_reads), 'node')}; "
+            f"elements reached all nodes in {latencies.get('0.5', 0):.3f} s (median) and at most "
+            f"{latencies.get('1', 0):.3f} s"
         )
         return result(
             "everywhere", anomalies, stats, summary, more=more if missing else None, count=count
@@ -137,18 +145,31 @@ def _anomalies(
         reads = [last_reads[node] for node in nodes]
         attempt = observations.attempts[number][0]
         ops: list[Op] = [attempt.invoke, *(op for read in reads for op in read)]
-        text = (
-            f"{show(observations.elements[number])}, added by process {attempt.invoke.process}"
+        element = show(observations.elements[number])
+        added = f"{element} on node {attempt.invoke.node}" if attempt.invoke.node else element
+        adder = f"process {attempt.invoke.process}"
+        add = step(
+            attempt.invoke, f"{adder} started to add {added}, and a read later returned it"
         )
-        if attempt.invoke.node:
-            text += f" at node {attempt.invoke.node}"
         if attempt.completion is not None and attempt.acknowledged:
-            text += f" and acknowledged at {when(attempt.completion)}"
+            add = step(
+                attempt.completion, f"{adder} added {added}, and the add was acknowledged"
+            )
             ops.append(attempt.completion)
-        who = "node" if reads[0].invoke.node else "process"
-        names = f"{who}{'s' * (len(nodes) > 1)} {', '.join(map(str, nodes))}"
-        text += f", was still missing at {names} at {when(reads[0].invoke)}"
-        yield anomaly("missing-element", text, *ops, culprit=reads[0].completion.index)
+        singular, plural = (
+            ("node", "nodes") if reads[0].invoke.node else ("process", "processes")
+        )
+        names = f"{plural if len(nodes) > 1 else singular} {', '.join(map(str, nodes))}"
+        steps = [
+            add,
+            step(
+                reads[0].completion,
+                f"{element} was still missing from the last read of {names}",
+            ),
+        ]
+        yield anomaly_from_steps(
+            "missing-element", steps, *ops, culprit=reads[0].completion.index
+        )
 
 
 CHECKERS = {"everywhere": ReplicatedSetChecker}

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
+from splitbrain.checkers.time_text import time_or_event
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Anomaly, Result, Step
 from splitbrain.errors import BadOperation
 from splitbrain.history.history import Frozen, History, freeze
@@ -50,6 +51,43 @@ def quantiles(times_ns: Sequence[int], shares: Sequence[float]) -> dict[str, flo
 def step(op: Op, text: str) -> Step:
     """A line of evidence about one event."""
     return Step(op.index, op.time_ns, text)
+
+
+def because(text: str) -> Step:
+    """Return a concluding line of evidence that belongs to no event."""
+    return Step(-1, -1, text)
+
+
+def anomaly_from_steps(
+    kind: str,
+    steps: Sequence[Step],
+    *ops: Op | int,
+    key: Any = None,
+    noun: str = "key",
+    culprit: int = -1,
+    **more: Any,
+) -> Anomaly:
+    """Create an anomaly whose explanation has one sentence for each step.
+
+    ``noun`` is the kind of object that ``key`` identifies, such as a lock.
+
+    >>> steps = [Step(5, -1, "process 1 acquired it"), Step(3, -1, "process 0 acquired it")]
+    >>> anomaly_from_steps("two-holders", steps, 3, 5, key=7, noun="lock").explanation
+    'lock 7: at event 3, process 0 acquired it. At event 5, process 1 acquired it'
+    """
+    steps = sorted(steps, key=lambda line: (line.op < 0, line.op))
+    first, *others = (
+        line.text if line.op < 0 else f"at {time_or_event(line.time_ns, line.op)}, {line.text}"
+        for line in steps
+    )
+    prefix = key_prefix(key) if noun == "key" or key is None else f"{noun} {key}: "
+    text = ". ".join([prefix + first, *(other[:1].upper() + other[1:] for other in others)])
+    return anomaly(kind, text, *ops, key=key, culprit=culprit, steps=steps, **more)
+
+
+def counted(number: int, noun: str, nouns: str | None = None) -> str:
+    """Return a number with its noun, such as ``1 key`` or ``1,200 keys``."""
+    return f"{number:,} {noun if number == 1 else nouns or noun + 's'}"
 
 
 def anomaly(

@@ -43,16 +43,24 @@ import numpy.typing as npt
 
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.result_text import (
-    anomaly,
-    key_prefix,
+    anomaly_from_steps,
+    counted,
     quantiles,
     seconds,
     show,
+    step,
     total_stats,
     unknown_function,
 )
-from splitbrain.checkers.time_text import when
-from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Anomaly, CheckSettings, Result
+from splitbrain.checkers.verdict import (
+    INVALID,
+    UNKNOWN,
+    VALID,
+    Anomaly,
+    CheckSettings,
+    Result,
+    Step,
+)
 from splitbrain.errors import BadOperation
 from splitbrain.history.history import History, freeze
 from splitbrain.history.op import Op
@@ -315,10 +323,11 @@ class SetFullChecker:
         anomalies = tuple(chain(*parts))
         verdict, reason = VALID, None
         summary = (
-            f"{stats['attempt_count']} elements: {stats['stable_count']} stable, "
-            f"{stats['stale_count']} of them stale for a while, {stats['lost_count']} lost, "
-            f"{stats['never_read_count']} never read; {stats['duplicated_count']} duplicated, "
-            f"{stats['phantom_count']} phantoms"
+            f"{counted(stats['attempt_count'], 'element')}: {stats['stable_count']:,} present at "
+            "the end "
+            f"({stats['stale_count']:,} temporarily missing), {stats['lost_count']:,} lost, "
+            f"{stats['never_read_count']:,} never read, {stats['duplicated_count']:,} duplicated, "
+            f"{stats['phantom_count']:,} unexpected"
         )
         if anomaly_count:
             verdict, summary = INVALID, f"{anomalies[0].explanation}; {summary}"
@@ -327,7 +336,9 @@ class SetFullChecker:
             summary = f"undecided within the budget: {', '.join(undecided[:5])}"
         elif not stats["stable_count"]:
             verdict, reason = UNKNOWN, "vacuous"
-            summary = f"no element was stable or lost; {summary}"
+            summary = f"no read shows whether any added element was kept; {summary}"
+        else:
+            summary = f"no element was lost; {summary}"
         return Result(
             verdict=verdict,
             summary=summary,
@@ -335,7 +346,9 @@ class SetFullChecker:
             anomalies=anomalies,
             stats={**stats, **total_stats(anomaly_count, len(anomalies))},
             kernel="set-full",
-            assumed=("a stale element breaks the promise",) if linearizable else (),
+            assumed=("the set is linearizable, so a temporarily missing element is an anomaly",)
+            if linearizable
+            else (),
             undecided=tuple(undecided),
         )
 
@@ -373,20 +386,20 @@ class _Outcomes:
             present = int(observations.last_present[number])
             first = max(present + 1, int(np.searchsorted(begun, known[number], side="right")))
             missing, later = reads[first], len(reads) - first - 1
-            text = (
-                f"{origin}, but the read by process {missing.invoke.process}, which began later at "
-                f"{when(missing.invoke)}, misses it, "
-            )
-            if later < 2:
-                text += "as does the one read after it" if later else "and no read is later"
-            else:
-                text += f"as do all {later} reads after it"
+            element = show(self.elements[number])
+            remark = "; this was the last read"
+            if later:
+                remark = f", and neither did the {counted(later, 'read')} after it"
+            steps = [origin, self._missed_step(number, missing, remark)]
             if present >= 0:
                 invoke, end = reads[present]
-                text += f"; process {invoke.process} was the last to see it, at {when(end)}"
+                if end.index != origin.op:
+                    steps.append(
+                        step(end, f"process {invoke.process} was the last to read {element}")
+                    )
                 ops += [invoke, end]
             ops += [*missing, *reads[int(observations.last_absent[number])]]
-            yield self._anomaly("lost-element", text, ops, missing)
+            yield self._anomaly("lost-element", steps, ops, missing)
 
     def stale_elements(self) -> Iterator[Anomaly]:
         for number in self.element_numbers(self.stale, self.stable_ns)[:ANOMALIES_MAX]:
@@ -395,67 +408,70 @@ class _Outcomes:
             position = int(self.observations.last_absent[number])
             missing, again = self.observations.reads[position : position + 2]
             text = (
-                f"{origin}, but the read by process {missing.invoke.process}, which began later at "
-                f"{when(missing.invoke)}, misses it; the read by process "
-                f"{again.invoke.process} that began at {when(again.invoke)} returned it"
+                f"process {again.invoke.process} started a read that returned "
+                f"{show(self.elements[number])}"
             )
-            yield self._anomaly("stale-element", text, [*ops, *missing, *again], missing)
+            steps = [origin, self._missed_step(number, missing), step(again.invoke, text)]
+            yield self._anomaly("stale-element", steps, [*ops, *missing, *again], missing)
+
+    def _missed_step(self, number: int, read: Read, remark: str = "") -> Step:
+        element = show(self.elements[number])
+        text = f"process {read.invoke.process} started a read that did not return {element}"
+        return step(read.invoke, text + remark)
 
     def unexpected_elements(self) -> Iterator[Anomaly]:
         """Elements that reads returned too often, or should not have returned."""
         for extra in islice(self.observations.duplicated, ANOMALIES_MAX):
-            attempt_count = len(extra.attempts)
-            adds = (
-                "only one add of it was"
-                if attempt_count == 1
-                else f"only {attempt_count} adds of it were"
-            )
-            why = f", {extra.count} times, although {adds} attempted"
-            yield self._extra("duplicate-element", extra, why)
+            attempts = "once" if len(extra.attempts) == 1 else f"{len(extra.attempts)} times"
+            remark = f" {extra.count} times, but it was added only {attempts}"
+            yield self._extra("duplicate-element", extra, remark)
         for extra in islice(self.observations.phantoms, ANOMALIES_MAX):
-            kind, why = _why_phantom(extra)
-            yield self._extra(kind, extra, f", {why}")
+            kind, cause = _classify_phantom(extra)
+            remark = "" if cause else ", which no client tried to add"
+            yield self._extra(kind, extra, remark, cause)
 
-    def _became_known(self, number: int) -> tuple[str, list[Op]]:
-        """How an element became known, as text, and the events that show it."""
+    def _became_known(self, number: int) -> tuple[Step, list[Op]]:
+        """Return the step at which an element became known, and the events that show it."""
         element, attempts = show(self.elements[number]), self.observations.attempts[number]
         for invoke, end in attempts:
             if end is not None and end.index == self.observations.known[number]:
-                text = (
-                    f"the add of {element} by process {invoke.process} was acknowledged at "
-                    f"{when(end)}"
-                )
-                return text, [invoke, end]
+                text = f"process {invoke.process} added {element}, and the add was acknowledged"
+                return step(end, text), [invoke, end]
         first = self.observations.reads[int(self.observations.first_seen[number])]
-        text = f"process {first.invoke.process} read {element} by {when(first.completion)}"
-        return text, [attempts[0].invoke, *first]
+        text = f"process {first.invoke.process} read a set that contained {element}"
+        return step(first.completion, text), [attempts[0].invoke, *first]
 
-    def _extra(self, kind: str, extra: Extra, why: str) -> Anomaly:
+    def _extra(
+        self, kind: str, extra: Extra, remark: str, cause: Step | None = None
+    ) -> Anomaly:
         read = extra.read
-        text = f"the read by process {read.invoke.process} at {when(read.completion)} returned "
+        text = f"process {read.invoke.process} read a set that contained {show(extra.element)}{remark}"
+        steps = [step(read.completion, text), *([cause] if cause else [])]
         attempted_ops = [
             op for attempt in extra.attempts[:5] for op in attempt if op is not None
         ]
-        return self._anomaly(
-            kind, f"{text}{show(extra.element)}{why}", [*attempted_ops, *read], read
+        return self._anomaly(kind, steps, [*attempted_ops, *read], read)
+
+    def _anomaly(
+        self, kind: str, steps: Sequence[Step], ops: Sequence[Op], culprit: Read
+    ) -> Anomaly:
+        return anomaly_from_steps(
+            kind, steps, *ops, key=self.key, culprit=culprit.completion.index
         )
 
-    def _anomaly(self, kind: str, text: str, ops: Sequence[Op], culprit: Read) -> Anomaly:
-        text = key_prefix(self.key) + text
-        return anomaly(kind, text, *ops, key=self.key, culprit=culprit.completion.index)
 
-
-def _why_phantom(extra: Extra) -> tuple[str, str]:
+def _classify_phantom(extra: Extra) -> tuple[str, Step | None]:
+    """Return the kind for an element that cannot have been in the set, and the step for its add."""
     if not extra.attempts:
-        return "phantom-element", "which nobody ever tried to add"
+        return "phantom-element", None
     invoke, end = extra.attempts[0]
+    process, element = f"process {invoke.process}", show(extra.element)
     if invoke.index > extra.read.completion.index:
-        return "future-read", f"whose add began only later, at {when(invoke)}"
+        return "future-read", step(invoke, f"{process} started the first add of {element}")
     error = "" if end is None or not end.error else f" ({end.error})"
-    more = "" if len(extra.attempts) == 1 else f", as did all {len(extra.attempts)} by then"
-    at = "" if end is None else f" at {when(end)}"
-    text = f"whose add by process {invoke.process} certainly failed{at}{error}{more}"
-    return "failed-write-visible", text
+    more = "" if len(extra.attempts) == 1 else ", as did every other attempt before the read"
+    text = f"{process} tried to add {element}, but the add failed{error}{more}"
+    return "failed-write-visible", step(end or invoke, text)
 
 
 def _stats(sets: Sequence[_Outcomes]) -> dict[str, Any]:

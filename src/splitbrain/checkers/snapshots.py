@@ -15,8 +15,14 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 from splitbrain.checkers.budget import Budget
-from splitbrain.checkers.result_text import acknowledged, anomaly, result, show
-from splitbrain.checkers.time_text import when
+from splitbrain.checkers.result_text import (
+    acknowledged,
+    anomaly_from_steps,
+    counted,
+    result,
+    show,
+    step,
+)
 from splitbrain.checkers.verdict import Anomaly, Result
 from splitbrain.history.history import History, freeze
 from splitbrain.history.op import Op
@@ -36,11 +42,12 @@ class SnapshotChecker:
         reads = list(acknowledged(history, "read"))
         anomalies = [problem for invoke, end in reads for problem in _fractures(invoke, end)]
         stats: dict[str, Any] = {"reads": len(reads), "wrong": len(anomalies)}
-        summary = f"{len(reads)} reads of groups, each from one snapshot"
+        summary = f"every read came from a single snapshot; {counted(len(reads), 'read')} of key groups"
         if self.lawful and anomalies:
             stats["lawful"] = len(anomalies)
             summary = (
-                f"{len(anomalies)} of {len(reads)} reads of no one snapshot, which is allowed"
+                "some reads mixed several snapshots, which the isolation level allows; "
+                f"{len(anomalies):,} of {counted(len(reads), 'read')} did so"
             )
             anomalies = []
         return result("snapshots", anomalies, stats, summary)
@@ -48,17 +55,21 @@ class SnapshotChecker:
 
 def _fractures(invoke: Op, end: Op) -> Iterator[Anomaly]:
     passes = [freeze(read) for read in end.value]
-    subject = f"group {invoke.key}: process {end.process} at {when(end)}"
+
+    def violation(kind: str, text: str) -> Anomaly:
+        steps = [step(end, f"process {end.process} read {text}")]
+        return anomaly_from_steps(kind, steps, end, key=invoke.key, noun="group")
+
     for values in passes:
         if len(set(values)) > 1:
-            text = f"{subject} read {show(values)} from keys that are always written together"
-            yield anomaly("fractured-read", text, end, key=invoke.key)
+            text = (
+                f"{show(values)} from keys that are always written together with the same value"
+            )
+            yield violation("fractured-read", text)
             return
     if len(set(passes)) > 1:
-        text = (
-            f"{subject} read {show(passes[0])} and then {show(passes[-1])} in one transaction"
-        )
-        yield anomaly("non-repeatable-read", text, end, key=invoke.key)
+        text = f"{show(passes[0])} and then {show(passes[-1])} in one transaction"
+        yield violation("non-repeatable-read", text)
 
 
 class VersionedChecker:
@@ -72,18 +83,22 @@ class VersionedChecker:
             version, value = end.value
             first_value, other = first.setdefault((invoke.key, version), (freeze(value), end))
             if first_value != freeze(value):
-                text = (
-                    f"key {invoke.key} as of {version}: process {other.process} saw "
-                    f"{show(first_value)} at {when(other)}, process {end.process} "
-                    f"{show(freeze(value))} at {when(end)}"
+                steps = [
+                    step(
+                        op, f"process {op.process} read {show(read)} as of timestamp {version}"
+                    )
+                    for op, read in ((other, first_value), (end, freeze(value)))
+                ]
+                anomalies.append(
+                    anomaly_from_steps("version-changed", steps, other, end, key=invoke.key)
                 )
-                anomalies.append(anomaly("version-changed", text, other, end, key=invoke.key))
         collected = sum(
             op.f == "read-at" and op.type == "fail" and (op.error or "").startswith("collected")
             for op in history
         )
         stats = {"reads": reads, "versions": len(first), "collected": collected}
-        return result("versioned", anomalies, stats, f"{reads} reads at older versions agree")
+        summary = f"reads at the same past timestamp always agreed; {counted(reads, 'historical read')}"
+        return result("versioned", anomalies, stats, summary)
 
 
 CHECKERS = {"snapshots": SnapshotChecker, "versioned": VersionedChecker}

@@ -36,15 +36,16 @@ import msgspec
 
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.result_text import (
-    anomaly,
-    key_prefix,
+    anomaly_from_steps,
+    because,
     quantiles,
     result,
     seconds,
     show,
+    step,
     unknown,
 )
-from splitbrain.checkers.time_text import exact, when
+from splitbrain.checkers.time_text import exact
 from splitbrain.checkers.verdict import Anomaly, CheckSettings, Result
 from splitbrain.errors import RequestError
 from splitbrain.history.history import History, freeze
@@ -130,11 +131,10 @@ class StalenessChecker:
             "ages_s": quantiles(ages, QUANTILES),
             "nodes": dict(sorted(all_reads.nodes.items())),
         }
-        summary = f"none of {reads} reads was stale"
+        summary = f"none of the {reads:,} reads was stale"
         if ages:
-            summary = (
-                f"{len(ages)} of {reads} reads were stale, by at most {stats['worst_s']:.3f} s"
-            )
+            worst_s = stats["worst_s"]
+            summary = f"{len(ages):,} of {reads:,} reads were stale, by at most {worst_s:.3f} s"
         return result(
             "staleness",
             [*all_reads.phantoms[:ANOMALIES_MAX], *anomalies],
@@ -142,7 +142,7 @@ class StalenessChecker:
             summary,
             more=f"; {summary}",
             count=len(all_reads.phantoms) + len(beyond_bound),
-            assumed=("each write of a key writes another value",),
+            assumed=("all writes to a key have distinct values",),
         )
 
 
@@ -232,27 +232,35 @@ def _overwritten(writes: Mapping[Any, _Write]) -> dict[Any, _Write]:
 
 
 def _beyond_bound(read: StaleRead, bound: Any) -> Anomaly:
-    text = (
-        f"{key_prefix(read.key)}the read by process {read.invoke.process} at {when(read.invoke)} "
-        f"returned {show(freeze(read.end.value))}, which process {read.newer.process} had "
-        f"overwritten with {show(freeze(read.newer.value))} by {when(read.since)}: it was stale by "
-        f"{exact(read.age_ns)}, {exact(int(float(bound) * 1e9))} are allowed"
-    )
-    return anomaly(
-        "stale-beyond-bound", text, read.newer, read.since, read.invoke, read.end, key=read.key
-    )
+    old, new = show(freeze(read.end.value)), show(freeze(read.newer.value))
+    steps = [
+        step(read.since, f"process {read.newer.process}'s write of {new} had taken effect"),
+        step(
+            read.invoke,
+            f"process {read.invoke.process} started a read that returned the older value {old}",
+        ),
+        because(
+            f"the value was stale by {exact(read.age_ns)}, and the bound is "
+            f"{exact(int(float(bound) * 1e9))}"
+        ),
+    ]
+    ops = (read.newer, read.since, read.invoke, read.end)
+    return anomaly_from_steps("stale-beyond-bound", steps, *ops, key=read.key)
 
 
 def _phantom(key: Any, invoke: Op, end: Op, attempts: Sequence[Op]) -> Anomaly:
-    kind, why = "garbage-read", "which nobody ever tried to write"
-    if attempts and attempts[0].index > end.index:
-        kind, why = "future-read", "whose write began only later"
-    elif attempts:
-        kind, why = "failed-write-visible", "all writes of which had failed"
     value = show(freeze(end.value))
-    text = f"the read by process {invoke.process} at {when(end)} returned {value}, {why}"
-    return anomaly(
-        kind, key_prefix(key) + text, invoke, end, *attempts[:5], key=key, culprit=end.index
+    kind, remark = "garbage-read", f", but no operation ever wrote {value}"
+    if attempts and attempts[0].index > end.index:
+        kind, remark = "future-read", " before any write of that value had started"
+    elif attempts:
+        kind, remark = "failed-write-visible", ", although every write of that value had failed"
+    steps = [
+        step(end, f"process {invoke.process} read {value}{remark}"),
+        *(step(op, f"process {op.process} started to write {value}") for op in attempts[:1]),
+    ]
+    return anomaly_from_steps(
+        kind, steps, invoke, end, *attempts[:5], key=key, culprit=end.index
     )
 
 

@@ -25,13 +25,15 @@ _EXACT: Final = re.compile(r"\b(\d+)\.(\d{9}) s\b")
 
 def when(op: Op) -> str:
     """The time of an event; its number if the history has no times."""
-    return f"event {op.index}" if op.time_ns < 0 else exact(op.time_ns)
+    return time_or_event(op.time_ns, op.index)
+
+
+def time_or_event(time_ns: int, index: int) -> str:
+    return f"event {index}" if time_ns < 0 else exact(time_ns)
 
 
 def in_order(earlier: Op, later: Op) -> tuple[str, str]:
-    """The times of two events in order; their numbers if both have the same time."""
-    if earlier.time_ns == later.time_ns:
-        return f"event {earlier.index}", f"event {later.index}"
+    """Return the times of two events, or their numbers if the history has no times."""
     return when(earlier), when(later)
 
 

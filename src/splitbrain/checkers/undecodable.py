@@ -13,8 +13,7 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from splitbrain.checkers.budget import Budget
-from splitbrain.checkers.result_text import anomaly, result, show
-from splitbrain.checkers.time_text import when
+from splitbrain.checkers.result_text import anomaly_from_steps, result, step
 from splitbrain.checkers.verdict import Anomaly, Result
 from splitbrain.history.history import History
 from splitbrain.history.op import Op
@@ -46,12 +45,11 @@ def undecodable(end: Op) -> Mapping[str, Any] | None:
 
 def _anomaly(invoke: Op, end: Op, details: Mapping[str, Any]) -> Anomaly:
     key = invoke.key if invoke.key is not None else details.get("key")
-    prefix = "" if key is None else f"key {show(key) if invoke.key is not None else key}: "
     text = (
-        f"{invoke.f} by process {end.process} at {when(end)} returned a value that cannot be decoded, "
-        f"so nobody can have written it: {details.get('seen')}"
+        f"process {end.process}'s {invoke.f} returned a value that cannot be decoded: "
+        f"{details.get('seen')}"
     )
-    return anomaly("garbage-read", prefix + text, invoke, end, key=key)
+    return anomaly_from_steps("garbage-read", [step(end, text)], invoke, end, key=key)
 
 
 CHECKERS = {"undecodable": UndecodableChecker}

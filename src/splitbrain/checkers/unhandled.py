@@ -28,6 +28,7 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from splitbrain.checkers.budget import Budget
+from splitbrain.checkers.result_text import because, counted, step
 from splitbrain.checkers.verdict import INVALID, VALID, Anomaly, CheckSettings, Result
 from splitbrain.history.history import History
 from splitbrain.history.op import NEMESIS, Op
@@ -69,15 +70,16 @@ class UnhandledChecker:
         summary = "no unexpected errors"
         if rows:
             total = sum(row["count"] for row in rows)
-            summary = f"{total} operations ended in unexpected errors, most of them "
-            summary += rows[0]["class"]
+            summary = f"{counted(total, 'unexpected error')}, most often {rows[0]['class']}"
         if mistakes:
             summary += f"; {mistakes} caused by bugs in the test itself"
         is_failure = rows and CheckSettings.of(options).unhandled == "fail"
         return Result(
             verdict=INVALID if is_failure else VALID,
             summary=summary,
-            anomalies=tuple(map(_anomaly, rows)) if is_failure else (),
+            anomalies=tuple(_anomaly(row, groups[row["class"]][0]) for row in rows)
+            if is_failure
+            else (),
             stats=stats,
         )
 
@@ -113,12 +115,19 @@ def is_mistake(name: str) -> bool:
     )
 
 
-def _anomaly(group: Mapping[str, Any]) -> Anomaly:
+def _anomaly(group: Mapping[str, Any], first: Op) -> Anomaly:
+    text = (
+        f"the client does not handle {group['class']}, which was raised "
+        f"{counted(group['count'], 'time')}"
+    )
     return Anomaly(
         kind="unhandled-error",
-        explanation=f"{group['count']} operations ended in {group['class']}, which the client does "
-        f"not handle, first: {group['example']}",
+        explanation=f"{text}. The first error was: {group['example']}",
         ops=(group["op"],),
+        steps=(
+            step(first, f"process {first.process}'s {first.f} raised {group['example']}"),
+            because(text),
+        ),
     )
 
 

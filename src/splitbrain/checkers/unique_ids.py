@@ -18,9 +18,17 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
+import msgspec
+
 from splitbrain.checkers.budget import Budget
-from splitbrain.checkers.result_text import result, show, unknown_function
-from splitbrain.checkers.time_text import when
+from splitbrain.checkers.result_text import (
+    anomaly_from_steps,
+    counted,
+    result,
+    show,
+    step,
+    unknown_function,
+)
 from splitbrain.checkers.verdict import Anomaly, Result
 from splitbrain.history.history import History, freeze
 from splitbrain.history.op import Op
@@ -63,21 +71,25 @@ class UniqueIdsChecker:
         }
         anomalies = [_duplicate(pairs) for pairs in duplicates[:ANOMALIES_MAX]]
         more = (
-            f"; {len(duplicates)} ids were given more than once" if len(duplicates) > 1 else ""
+            f"; {len(duplicates):,} IDs were returned more than once"
+            if len(duplicates) > 1
+            else ""
         )
-        summary = f"{acknowledged} ids, no two alike"
+        summary = f"all IDs were unique; {counted(acknowledged, 'ID')}"
         return result("unique-ids", anomalies, stats, summary, more=more, count=len(duplicates))
 
 
 def _duplicate(pairs: Sequence[Generated]) -> Anomaly:
     (_, first), (_, second) = pairs[:2]
-    more = "" if len(pairs) == 2 else f", and {len(pairs) - 2} more times"
-    text = (
-        f"the id {show(freeze(first.value))} was given to process {first.process} at "
-        f"{when(first)} and to process {second.process} at {when(second)}{more}"
-    )
+    value = show(freeze(first.value))
+    more = "" if len(pairs) == 2 else f"; it was returned {len(pairs):,} times in total"
+    steps = [
+        step(first, f"process {first.process} received the ID {value}"),
+        step(second, f"process {second.process} received the same ID{more}"),
+    ]
     ops = tuple(op.index for pair in pairs[:OPS_MAX] for op in pair)
-    return Anomaly(kind="duplicate-id", explanation=text, ops=ops, picture={"op": second.index})
+    duplicate = anomaly_from_steps("duplicate-id", steps, *ops, culprit=second.index)
+    return msgspec.structs.replace(duplicate, ops=ops)  # grouped by operation, not sorted
 
 
 def _range(ids: Sequence[Any]) -> list[Any] | None:

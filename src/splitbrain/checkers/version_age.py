@@ -30,8 +30,16 @@ import msgspec
 
 from splitbrain.checkers.bands import fault_bands, inside, merge
 from splitbrain.checkers.budget import Budget
-from splitbrain.checkers.result_text import anomaly, quantiles, result, seconds
-from splitbrain.checkers.time_text import exact, when
+from splitbrain.checkers.result_text import (
+    anomaly_from_steps,
+    because,
+    counted,
+    quantiles,
+    result,
+    seconds,
+    step,
+)
+from splitbrain.checkers.time_text import exact
 from splitbrain.checkers.verdict import Anomaly, Result
 from splitbrain.history.history import History
 from splitbrain.history.op import Op
@@ -98,9 +106,9 @@ class VersionAgeChecker:
                 op.type == "fail" and (op.error or "").startswith(NOT_READY) for op in history
             ),
         }
-        summary = f"{len(reads)} stale reads, of versions up to {worst_s:.3f} s old"
+        summary = f"{counted(len(reads), 'stale read')} used versions up to {worst_s:.3f} s old"
         if len(unhindered) < len(reads) and ages_s:
-            summary += f", {ages_s['1']:.3f} s while no fault hindered them"
+            summary += f" (up to {ages_s['1']:.3f} s old while no fault was active)"
         anomalies = [_beyond_bound(read, self.bound_s) for read in beyond_bound]
         return result("version-age", anomalies, stats, summary)
 
@@ -134,13 +142,23 @@ def stale_versions(history: History) -> Sequence[StaleVersion]:
 
 def _beyond_bound(read: StaleVersion, bound: Any) -> Anomaly:
     assert read.past is not None, "only an outdated version has an age"
-    key = read.invoke.key
-    text = (
-        f"{'' if key is None else f'key {key}: '}the read by process {read.invoke.process} at "
-        f"{when(read.invoke)} used a version that was outdated by {when(read.past)}: it was stale by "
-        f"{exact(read.age_ns)}, {exact(int(float(bound) * 1e9))} are allowed"
+    steps = [
+        step(
+            read.past,
+            f"process {read.past.process} completed an operation with a newer timestamp",
+        ),
+        step(
+            read.invoke,
+            f"process {read.invoke.process} started a read that used an older version",
+        ),
+        because(
+            f"the version was stale by {exact(read.age_ns)}, and the bound is "
+            f"{exact(int(float(bound) * 1e9))}"
+        ),
+    ]
+    return anomaly_from_steps(
+        "stale-beyond-bound", steps, read.past, read.invoke, read.end, key=read.invoke.key
     )
-    return anomaly("stale-beyond-bound", text, read.past, read.invoke, read.end, key=key)
 
 
 CHECKERS = {"version-age": VersionAgeChecker}

@@ -13,8 +13,13 @@ from collections.abc import Mapping
 from typing import Any
 
 from splitbrain.checkers.budget import Budget
-from splitbrain.checkers.result_text import acknowledged, anomaly, result
-from splitbrain.checkers.time_text import when
+from splitbrain.checkers.result_text import (
+    acknowledged,
+    anomaly_from_steps,
+    counted,
+    result,
+    step,
+)
 from splitbrain.checkers.verdict import Result
 from splitbrain.history.history import History
 
@@ -39,14 +44,30 @@ class WriteSkewChecker:
                     for leave, completion in acknowledged(history, "leave")
                     if leave.key == invoke.key and completion.index < end.index
                 ][-2:]
-                text = f"pair {invoke.key}: process {end.process} at {when(end)} saw both off"
-                anomalies.append(anomaly("write-skew", text, *leaves, end, key=invoke.key))
+                steps = [
+                    *(
+                        step(
+                            op,
+                            f"process {op.process} committed a transaction to switch one member off",
+                        )
+                        for op in leaves
+                    ),
+                    step(
+                        end,
+                        f"process {end.process} read both members as off, but one must always stay on",
+                    ),
+                ]
+                anomalies.append(
+                    anomaly_from_steps(
+                        "write-skew", steps, *leaves, end, key=invoke.key, noun="pair"
+                    )
+                )
         stats: dict[str, Any] = {"reads": len(reads), "both_off": len(anomalies)}
-        summary = f"{len(reads)} reads of pairs, none with both off"
+        summary = f"no write skew occurred; {counted(len(reads), 'read')} of pairs"
         if self.lawful and anomalies:
             summary = (
-                f"write skew was seen by {len(anomalies)} of {len(reads)} reads, which snapshot "
-                "isolation allows"
+                f"write skew occurred, which snapshot isolation allows; {len(anomalies):,} of "
+                f"{counted(len(reads), 'read')} observed it"
             )
             stats["lawful"] = {"write-skew": len(anomalies)}
             anomalies = []

@@ -1,35 +1,39 @@
-"""The verdict in one sentence: for the banner, the last line in a terminal, and ``--json``.
+"""Format a verdict as a headline, evidence and totals, for the terminal, reports, JUnit and pytest.
 
-    INVALID: a stale read of key 17: process 7 read 3 at 12.41 s although 9 had been written by
-    12.02 s; trigger: n2 was cut off from the others.
+    INVALID: lost write on key 5
+      3.070 s  process 6 wrote 103, and the write was acknowledged
+      4.136 s  process 0 read 85; no read ever returned 103
+      fault    n2 was partitioned from the other nodes
+    6 anomalies on 6 keys in 1,655 operations (22.6 s run, seed 1)
 
-A fault is a trigger only if the same run without it had no anomaly.  If that was not tried, or if the
-anomaly came all the same, the fault is listed as *in force*, which claims no causality.
+A fault is labeled ``trigger`` only if the same run without that fault had no anomaly.  Any other fault
+that was active is labeled ``fault``, which does not claim that it caused the anomaly.
 
-The sentence is a pure function of result, history and faults.  It repeats the verdict that it was
-given, and cannot change it.
+The text is a pure function of the result, the history and the faults, and never changes the verdict.
 
-A valid verdict can also list its witness: the order of operations that explains each key's results.
+A valid verdict can also list its witness: an order of operations that explains each key's results.
 
     key "x": write 1, write 4 (outcome unknown), read 4, ... 312 more ..., read 9
       valid only if write 4 by process 3 at 1.204 s (timeout) took effect
 
-A long order is shortened to both ends and the neighbours of operations with an unknown outcome.
+A long order is shortened to its two ends and the neighbors of operations with an unknown outcome.
 """
 
 from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
 import msgspec
 
+from splitbrain.checkers.invariants import BROKEN
+from splitbrain.checkers.kind_descriptions import UNKNOWN_REASONS, description_of, title_of
 from splitbrain.checkers.kinds import NODE_CRASH
 from splitbrain.checkers.result_text import key_prefix
 from splitbrain.checkers.time_text import exact, shorten_times
-from splitbrain.checkers.verdict import Anomaly, Result
+from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Anomaly, Result, Step
 from splitbrain.contracts.spec import ScheduledFault, TestSpec
 from splitbrain.history.op import NEMESIS, Op
 from splitbrain.results.anomalies import count_found, failing_operation, findings, leaves, pick
@@ -37,56 +41,51 @@ from splitbrain.results.bands import Application, bands_of, describe
 from splitbrain.results.stored_result import tried_faults_of
 from splitbrain.results.text import (
     and_list,
-    clock,
     count,
-    first_sentence,
     key_text,
-    kind_text,
     plural,
     shorten,
-    shorten_clauses,
     span,
     value_text,
     visible,
-    with_article,
 )
 
+HEADLINE_WORDS_MAX: Final = 14
+"""The first line has at most 15 words, and one of them is the verdict."""
+HEADLINE_MAX: Final = 120
+"""The maximum number of characters in a headline."""
+LINE_MAX: Final = 300
+"""The maximum number of characters in a line of evidence."""
+LINES_MAX: Final = 8
+"""The maximum number of lines for the events of an anomaly, or for a free-form text."""
+CONCLUSIONS_MAX: Final = 5
+"""The maximum number of ``because`` lines."""
 EXPLANATION_MAX: Final = 400
-"""How many characters of an anomaly's explanation follow its name."""
-CRASH_MAX: Final = 200
-"""How many characters describe a node's crash that accompanies the anomaly."""
+"""The maximum number of characters of an explanation that is quoted on a single line."""
+KEY_MAX: Final = 40
+"""The maximum number of characters of a key."""
 NAMES_MAX: Final = 10
-"""How many other keys are named."""
+"""The maximum number of keys in a list of keys."""
 FAULTS_MAX: Final = 3
-"""How many triggers are named, and how many faults in force."""
+"""The maximum number of triggers, and of other active faults, that are listed."""
 AFTERMATH_NS = 5_000_000_000
-"""If no fault was in force, a card names one that ended at most this long before the anomaly."""
+"""If no fault was active, a report names one that ended at most this long before the anomaly."""
 
-REASONS = {
-    "vacuous": "some kind of operation never succeeded",
-    "no-effect": "a requested fault had no confirmed effect",
-    "no-progress": "not all clients succeeded again after the last heal",
-    "no-answer": "a client neither answered nor gave up",
-    "not-recovered": "the replicas did not recover after the last heal",
-    "unread": "the final reads did not cover all acknowledged writes",
-    "order": "indexes and times disagree on the order of events",
-    "refused": "too few operations were answered while no fault was active",
-    "budget": "the checker's budget ran out before it could decide",
-    "unfinished": "the run was cut short",
-    "checker-crashed": "a checker crashed",
-    "broken-contract": "a checker returned an invalid result",
-}
-"""What each reason for the verdict unknown means."""
+REASONS = {name: reason.meaning for name, reason in UNKNOWN_REASONS.items()}
+"""The meaning of each reason for an unknown verdict."""
+
+Line = tuple[str, str]
+"""A line of evidence: its label and its text."""
 
 
 class VerdictText(msgspec.Struct, frozen=True, kw_only=True):
-    """A verdict as it is shown to a reader.  ``str()`` gives all of its lines.
+    """A verdict as it is shown to a reader.  ``str()`` returns all of its lines.
 
     Attributes:
         verdict: valid, invalid or unknown.
-        headline: what was found, in at most 15 words.
+        headline: what was found.  It has at most 15 words, including the verdict.
         evidence: pairs of a label, such as a time or ``fault``, and a short line of text.
-        totals: the closing line, with the numbers of anomalies and operations; may be empty.
+        totals: the closing line, with the numbers of anomalies and operations.  It may be empty.
     """
 
     verdict: str
@@ -109,9 +108,13 @@ class VerdictText(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def evidence_lines(evidence: Sequence[tuple[str, str]]) -> list[str]:
-    """Labels and texts as indented lines with two aligned columns."""
+    """Format labels and texts as indented lines with two aligned columns."""
     width = max((len(label) for label, _ in evidence), default=0)
-    return [f"  {label:{width}}  {text}" for label, text in evidence]
+    time_width = max((len(label) for label, _ in evidence if label[:1].isdigit()), default=0)
+    return [
+        f"  {label.rjust(time_width) if label[:1].isdigit() else label:{width}}  {text}"
+        for label, text in evidence
+    ]
 
 
 def verdict_text(
@@ -120,8 +123,38 @@ def verdict_text(
     spec: TestSpec | None = None,
     faults: Sequence[ScheduledFault] = (),
 ) -> VerdictText:
-    """The verdict as a headline, evidence and totals."""
-    return VerdictText(verdict=result.verdict, headline=headline(result, history, spec, faults))
+    """Return the verdict as a headline, evidence and totals.
+
+    Args:
+        result: the result of the checkers.
+        history: used to count operations and to find the active faults.  It may be empty.
+        spec: the spec of a run, or None for a history file.
+        faults: the fault schedule, used if the history has no nemesis operations.
+    """
+    anomalies = _anomalies_of(result)
+    title, lines = _opening(result, anomalies, history)
+    if anomalies:
+        bands = bands_of(history, faults, tried_faults_of(result))
+        hints = _hints(result)
+        lines += _anomaly_lines(anomalies[0], history, hints)
+        lines += _level_lines(result, anomalies[0])
+        lines += _fault_lines(anomalies[0], history, bands, spec.nodes if spec else ())
+        lines += _crash_lines(anomalies)
+        if spec is None:  # a run has a report that lists every key
+            lines += _other_keys_lines(result, anomalies)
+        lines += _undecided_lines(result)
+        lines += [("hint", hint) for hint in hints]
+    elif result.verdict == VALID:
+        lines += _injected_lines(bands_of(history, faults))
+        lines += _labeled("assumed", result.assumed)
+    elif result.verdict == UNKNOWN:
+        lines += [("advice", advice_for(result, spec))]
+    return VerdictText(
+        verdict=result.verdict,
+        headline=title,
+        evidence=_printable(lines),
+        totals=_totals(result, anomalies, history, spec),
+    )
 
 
 def anomaly_text(
@@ -132,12 +165,11 @@ def anomaly_text(
     *,
     aftermath_ns: int = -1,
 ) -> VerdictText:
-    """One anomaly as a headline and evidence, including the faults around it."""
-    faults = circumstances(anomaly, history, bands, nodes, aftermath_ns=aftermath_ns)
-    evidence = (("", anomaly.explanation), *([("fault", faults)] if faults else []))
-    return VerdictText(
-        verdict="invalid", headline=_noun_phrase(anomaly, "key"), evidence=evidence
-    )
+    """Return one anomaly as a headline and evidence, including the faults around it."""
+    title, lines = _anomaly_headline(anomaly, history)
+    lines += _anomaly_lines(anomaly, history)
+    lines += _fault_lines(anomaly, history, bands, nodes, aftermath_ns)
+    return VerdictText(verdict=INVALID, headline=title, evidence=_printable(lines))
 
 
 def verdict_sentence(
@@ -146,14 +178,7 @@ def verdict_sentence(
     spec: TestSpec | None = None,
     faults: Sequence[ScheduledFault] = (),
 ) -> str:
-    """``VERDICT: what was found``, in one line that ends with a full stop.
-
-    Args:
-        result: the verdict.
-        history: for the faults that were in force at an anomaly; may be empty.
-        spec: for the names of the nodes; may be None.
-        faults: the schedule, for a history without nemesis operations.
-    """
+    """Return the first line of ``verdict_text``, such as ``INVALID: lost write on key 5``."""
     return f"{result.verdict.upper()}: {headline(result, history, spec, faults)}"
 
 
@@ -163,129 +188,264 @@ def headline(
     spec: TestSpec | None = None,
     faults: Sequence[ScheduledFault] = (),
 ) -> str:
-    """The sentence without the verdict, for a banner that shows the verdict separately."""
-    nodes = spec.nodes if spec else ()
-    anomalies = [f.anomaly for f in findings(result)] if result.verdict == "invalid" else []
-    if result.verdict == "valid":
-        text = _valid_text(result, history, nodes, bands_of(history, faults))
-    elif anomalies:
-        bands = bands_of(history, faults, tried_faults_of(result))
-        additions = [_crash_text(anomalies), circumstances(anomalies[0], history, bands, nodes)]
-        text = "; ".join(filter(None, [_invalid_text(anomalies[0]), *additions]))
-        text += _other_anomalies_text(result, anomalies)
-    else:
-        text = _undecided_text(result)
-    text = visible(" ".join(text.split()))
-    return text if text.endswith((".", "!", "?")) else text + "."
+    """Return the first line of ``verdict_text`` without the verdict in front of it."""
+    return _opening(result, _anomalies_of(result), history)[0]
 
 
-_NOUNS: Final[Mapping[str, tuple[str, str]]] = {
-    "commit-below-read": ("commit", "below an earlier read"),
-    "commit-order": ("commits", "out of order"),
-    "commit-ts-mistold": ("wrongly reported commit timestamp", ""),
-    "commit-ts-too-early": ("commit timestamp", "that is too early"),
-    "committed-and-rolled-back": ("transaction", "both committed and rolled back"),
-    "duplicate-commit-ts": ("duplicate commit timestamp", ""),
-    "failed-write-visible": ("failed write", "that became visible"),
-    "half-transaction": ("half a transaction", ""),
-    "insert-over-value": ("insert", "over an existing value"),
-    "internal": ("internal contradiction", ""),
-    "lock-left": ("lock", "left behind"),
-    "non-repeatable-read": ("non-repeatable read", ""),
-    "not-linearizable": ("history", "that is not linearizable"),
-    "out-of-order": ("element", "out of order"),
-    "replicas-differ": ("replicas", "that differ"),
-    "snapshot-changed": ("snapshot", "that changed"),
-    "stale-beyond-bound": ("read", "older than the staleness bound"),
-    "timestamp-order": ("timestamps", "out of order"),
-    "value-missing": ("missing value", ""),
-    "value-order": ("values", "out of order"),
-    "value-went-back": ("value", "that went back"),
-    "version-changed": ("version", "that changed"),
-    "version-order": ("versions", "out of order"),
-    "write-applied-twice": ("write", "that was applied twice"),
-    "write-overlap": ("overlapping writes", ""),
-}
-"""Kinds whose names are no nouns: the words before the key, and those after it."""
-_OBJECT: Final = re.compile(r"(key|lock|queue|counter|group|pair|account) (.+?): ")
-"""The beginning of an explanation that names the object concerned."""
+def _anomalies_of(result: Result) -> list[Anomaly]:
+    return [found.anomaly for found in findings(result)] if result.verdict == INVALID else []
+
+
+def _opening(
+    result: Result, anomalies: Sequence[Anomaly], history: Sequence[Op]
+) -> tuple[str, list[Line]]:
+    """Return the headline, and the lines for whatever does not fit into it."""
+    if anomalies:
+        return _anomaly_headline(anomalies[0], history)
+    if result.verdict == VALID:
+        return _valid_opening(result)
+    if result.verdict == UNKNOWN:
+        return _unknown_opening(result)
+    title, rest = _take_headline(_clauses(result.summary), "a checker rejected the history")
+    return title, _labeled("details", rest)
+
+
+def _totals(
+    result: Result, anomalies: Sequence[Anomaly], history: Sequence[Op], spec: TestSpec | None
+) -> str:
+    counts = []
+    if anomalies:
+        found = count_found(result)
+        text = plural(found, "anomaly", "anomalies")
+        keys = _keys_of(anomalies)
+        if len(keys) > 1:
+            is_complete = found == len(anomalies) and all(a.key is not None for a in anomalies)
+            text += f" on {'' if is_complete else 'at least '}{plural(len(keys), 'key')}"
+        counts.append(text)
+    if len(history):
+        invocations = sum(op.type == "invoke" and op.process != NEMESIS for op in history)
+        counts.append(plural(invocations, "operation"))
+    totals = " in ".join(counts)
+    if spec is None:
+        return totals
+    run = f"seed {spec.seed}"
+    if len(history) and history[-1].time_ns >= 0:
+        run = f"{history[-1].time_ns / 1e9:,.1f} s run, {run}"
+    return f"{totals} ({run})" if totals else run
+
+
+# --- fitting text into headlines and lines --------------------------------------------------------
+
+
+_CLAUSE_END: Final = re.compile(r'"[^"]*"|\([^()]*\)|([.;]\s+)')
+"""The end of a clause (group 1), or quoted or parenthesized text, which is never split."""
+_TEXT_MAX: Final = 20_000
+"""Longer texts are cut before they are split into clauses."""
+
+
+def _one_line(text: str) -> str:
+    return visible(" ".join(text.split()))
+
+
+def _fits_headline(text: str) -> bool:
+    return 0 < len(text.split()) <= HEADLINE_WORDS_MAX and len(text) <= HEADLINE_MAX
+
+
+def _clauses(text: str) -> list[str]:
+    """Split a text into sentences and clauses, without their closing punctuation.
+
+    >>> _clauses('read "a. b" failed; it was retried. The retry failed.')
+    ['read "a. b" failed', 'it was retried', 'the retry failed']
+    """
+    text = _one_line(shorten(text, _TEXT_MAX))
+    clauses, start = [], 0
+    for match in _CLAUSE_END.finditer(text):
+        if match[1] and not text.endswith(("..", "e.g", "i.e"), 0, match.start()):
+            clauses.append(text[start : match.start()])
+            start = match.end()
+    clauses.append(text[start:] if text.endswith("...") else text[start:].rstrip("."))
+    # Lines start in lower case.  Only common words are changed, because others may be names.
+    return [_SENTENCE_START.sub(lambda word: word[0].lower(), c) for c in clauses if c]
+
+
+_SENTENCE_START: Final = re.compile(
+    r"^(A|An|The|This|That|It|Its|If|No|Each|Every|All|Use|Check|Process|Either) "
+)
+
+
+def _take_headline(clauses: Sequence[str], fallback: str) -> tuple[str, list[str]]:
+    """Use the first clause as the headline if it fits.  Return the headline and the other clauses."""
+    if clauses and _fits_headline(clauses[0]):
+        return clauses[0], list(clauses[1:])
+    return fallback, list(clauses)
+
+
+def _labeled(label: str, texts: Iterable[str]) -> list[Line]:
+    """Return a group of lines of which only the first has the label."""
+    lines = [("" if number else label, text) for number, text in enumerate(texts)]
+    return _elided(lines, LINES_MAX)
+
+
+def _elided(lines: Sequence[Line], limit: int) -> list[Line]:
+    """Drop lines from the middle, because the last ones usually hold the contradiction."""
+    if len(lines) <= limit:
+        return list(lines)
+    head = (limit - 1) // 2
+    tail = limit - 1 - head
+    gap = ("", f"... {count(len(lines) - head - tail)} more lines ...")
+    return [*lines[:head], gap, *lines[-tail:]]
+
+
+def _printable(lines: Iterable[Line]) -> tuple[Line, ...]:
+    """Make each text a single line of bounded length without control characters."""
+    return tuple(
+        (label, shorten(_one_line(text[:_TEXT_MAX]), LINE_MAX)) for label, text in lines if text
+    )
+
+
+# --- invalid verdicts -----------------------------------------------------------------------------
+
+
+_OBJECT: Final = re.compile(r"(key|lock|queue|counter|group|pair|account) ")
+"""The start of an explanation that names the affected object, such as ``lock 3: ...``."""
 _UNDECIDED_OBJECT: Final = re.compile(r'(key ".*?"|[^":]+): ')
-"""The beginning of an entry of ``undecided`` that is followed by the reason."""
-
-
-def _noun(kind: str) -> tuple[str, str]:
-    if kind in _NOUNS:
-        return _NOUNS[kind]
-    base_kind, _, order = kind.rpartition("-")
-    if order in ("process", "realtime") and not kind.startswith("G"):
-        noun, clause = _noun(base_kind)
-        return (
-            noun,
-            f"{clause} in {'session' if order == 'process' else 'real-time'} order".lstrip(),
-        )
-    return kind_text(kind) or "anomaly", ""
-
-
-def _noun_phrase(anomaly: Anomaly, object_kind: str) -> str:
-    """The anomaly as a noun phrase; ``object_kind``: what its key identifies, such as a lock."""
-    noun, clause = _noun(anomaly.kind)
-    object_text = "" if anomaly.key is None else f" of {object_kind} {_short_key(anomaly.key)}"
-    return f"{with_article(noun)}{object_text} {clause}".rstrip()
+"""The start of an entry of ``undecided``.  The reason follows it."""
+_INDEPENDENT_HINT: Final = re.compile(r"; ([^;]*--independent\b.*)$")
+"""The hint that ``check`` appends to a summary if a file's values look like [key value] pairs."""
 
 
 def _short_key(key: Any) -> str:
-    return shorten(key_text(key), 40)
+    text = key_text(key)
+    return shorten(text if text.split() == [text] else value_text(key), KEY_MAX)
 
 
-def _invalid_text(anomaly: Anomaly) -> str:
-    explanation, object_kind = first_sentence(anomaly.explanation), "key"
-    match = _OBJECT.match(explanation)
-    if match and match[2] in (key_text(anomaly.key), value_text(anomaly.key)):
-        explanation, object_kind = explanation[match.end() :].lstrip(), match[1]
-    noun_phrase = _noun_phrase(anomaly, object_kind)
-    explanation = shorten_clauses(explanation, EXPLANATION_MAX)
-    if explanation.lower().startswith((noun_phrase, noun_phrase.partition(" ")[2])):
-        return explanation
-    return f"{noun_phrase}: {explanation}" if explanation else noun_phrase
+def _keys_of(anomalies: Iterable[Anomaly]) -> dict[str, Any]:
+    return {value_text(a.key): a.key for a in anomalies if a.key is not None}
 
 
-def _crash_text(anomalies: Sequence[Anomaly]) -> str:
-    """The crash of a node, if it is the second anomaly."""
-    next_anomalies = anomalies[1:2] if anomalies[0].kind != NODE_CRASH else []
-    crashes = (anomaly for anomaly in next_anomalies if anomaly.kind == NODE_CRASH)
-    return "".join(shorten(first_sentence(crash.explanation), CRASH_MAX) for crash in crashes)
+def _split_object(anomaly: Anomaly) -> tuple[str, str]:
+    """Return the noun for what the key identifies, and the explanation without its key prefix."""
+    explanation = anomaly.explanation
+    if match := _OBJECT.match(explanation):
+        for name in (key_text(anomaly.key), value_text(anomaly.key)):
+            if explanation.startswith(f"{name}: ", match.end()):
+                return match[1], explanation[match.end() + len(name) + 2 :]
+    return "key", explanation.removeprefix(key_prefix(anomaly.key))
 
 
-def _other_anomalies_text(result: Result, anomalies: Sequence[Anomaly]) -> str:
-    """In brackets: how many anomalies there are, which other keys are broken, and what is undecided."""
-    anomaly_count, notes = count_found(result), []
-    if anomaly_count > 1:
-        notes.append(f"one of {count(anomaly_count)} anomalies")
-    first_key = anomalies[0].key
-    keys = dict.fromkeys(_short_key(a.key) for a in anomalies if a.key is not None)
-    keys.pop(_short_key(first_key), None)
-    if keys and first_key is not None:
-        notes.append(
-            f"{_names_with_verb('key', list(keys), anomaly_count > len(anomalies))} broken, too"
-        )
-    undecided = [
+def _title(anomaly: Anomaly, history: Sequence[Op]) -> str:
+    picture = anomaly.picture if isinstance(anomaly.picture, Mapping) else {}
+    if anomaly.kind == NODE_CRASH and isinstance(picture.get("node"), str):
+        return f"node {_short_key(picture['node'])} crashed"
+    if _is_write_skew(anomaly, picture):
+        return "write skew (G2-item)"
+    title = title_of(anomaly.kind)
+    if description_of(anomaly.kind) is None:
+        events = pick(history, anomaly.ops[:1]).values()
+        if any(op.process == NEMESIS and op.f == BROKEN for op in events):
+            return f"invariant violated: {title}"
+    return title
+
+
+def _is_write_skew(anomaly: Anomaly, picture: Mapping[str, Any]) -> bool:
+    """Return whether a cycle consists of two transactions that missed writes to different keys."""
+    edges, versions = picture.get("steps"), picture.get("versions")
+    if anomaly.kind != "G2-item" or not (
+        isinstance(edges, list) and isinstance(versions, list)
+    ):
+        return False
+    return len(edges) == 2 and len(versions) == 2
+
+
+def _anomaly_headline(anomaly: Anomaly, history: Sequence[Op]) -> tuple[str, list[Line]]:
+    title = _one_line(_title(anomaly, history)).rstrip(".")
+    lines: list[Line] = []
+    if not _fits_headline(title):
+        title, lines = "anomaly", [("kind", anomaly.kind)]
+    if anomaly.key is None:
+        return title, lines
+    noun, key = _split_object(anomaly)[0], _one_line(_short_key(anomaly.key))
+    preposition = "in" if noun in ("queue", "group", "pair", "account") else "on"
+    with_key = f"{title} {preposition} {noun} {key}"
+    return (with_key, lines) if _fits_headline(with_key) else (title, [*lines, (noun, key)])
+
+
+def _anomaly_lines(
+    anomaly: Anomaly, history: Sequence[Op], hints: Sequence[str] = ()
+) -> list[Line]:
+    """Return the steps in time order, or the explanation if the anomaly has no steps."""
+    if not anomaly.steps:
+        explanation = _split_object(anomaly)[1]
+        for hint in hints:
+            explanation = explanation.removesuffix(f"; {hint}")
+        return _labeled("details", _clauses(explanation))
+    steps = list(dict.fromkeys(anomaly.steps))
+    events = sorted((step for step in steps if step.op >= 0), key=lambda step: step.op)
+    conclusions = [("because", shorten_times([s.text])[0]) for s in steps if s.op < 0]
+    conclusions = _elided(conclusions, CONCLUSIONS_MAX)
+    texts = (shorten_times([step.text])[0] for step in events)
+    lines = list(zip(_event_labels(events, history), texts, strict=True))
+    return [*_elided(lines, min(LINES_MAX, LINES_MAX + 2 - len(conclusions))), *conclusions]
+
+
+def _event_labels(steps: Sequence[Step], history: Sequence[Op]) -> list[str]:
+    """Label all steps with times, or all with event numbers if the times do not show their order."""
+    times = [step.time_ns for step in steps]
+    clock_stands_still = len(history) > 1 and history[0].time_ns == history[-1].time_ns
+    if clock_stands_still or times != sorted(times) or any(time < 0 for time in times):
+        return [f"event {step.op}" for step in steps]
+    return shorten_times([exact(time) for time in times])
+
+
+def _level_lines(result: Result, anomaly: Anomaly) -> list[Line]:
+    """Name the isolation level that forbids the anomaly, because weaker levels may allow it."""
+    return [
+        ("level", f"the history violates {inner.stats['level']}")
+        for _, inner in leaves(result)
+        if inner.kernel == "isolation" and "level" in inner.stats and anomaly in inner.anomalies
+    ][:1]
+
+
+def _crash_lines(anomalies: Sequence[Anomaly]) -> list[Line]:
+    """Describe a node crash that accompanies the first anomaly.  It is sorted second."""
+    others = anomalies[1:2] if anomalies[0].kind != NODE_CRASH else []
+    return [("crash", other.explanation) for other in others if other.kind == NODE_CRASH]
+
+
+def _other_keys_lines(result: Result, anomalies: Sequence[Anomaly]) -> list[Line]:
+    names = [_short_key(key) for key in _keys_of(anomalies).values()][1:]
+    if anomalies[0].key is None or not names:
+        return []
+    has_more = count_found(result) > len(anomalies) and len(names) > NAMES_MAX
+    noun = "key" if len(names) == 1 else "keys"
+    return [("also", f"anomalies on {noun} {_name_list(names, has_more=has_more)}")]
+
+
+def _undecided_lines(result: Result) -> list[Line]:
+    names = [
         match[1] if (match := _UNDECIDED_OBJECT.match(entry)) else entry
         for _, inner in leaves(result)
         for entry in inner.undecided
     ]
-    if undecided:
-        notes.append(f"{_names_with_verb('', undecided)} undecided")
-    return f" ({'; '.join(notes)})" if notes else ""
+    return [("undecided", _name_list(names))]
 
 
-def _names_with_verb(noun: str, names: Sequence[str], has_more: bool = False) -> str:
-    """The first names as the subject of a sentence, followed by *is* or *are*."""
-    shown_names, unlisted = list(names[:NAMES_MAX]), len(names) - NAMES_MAX
-    if unlisted > 0 or has_more:
-        shown_names.append("others" if has_more else f"{count(unlisted)} more")
-    verb = "is" if len(shown_names) == 1 else "are"
-    subject = f"{noun if len(shown_names) == 1 else noun + 's'} " if noun else ""
-    return f"{subject}{and_list(shown_names)} {verb}"
+def _name_list(names: Sequence[str], *, has_more: bool = False) -> str:
+    shown, unlisted = list(names[:NAMES_MAX]), len(names) - NAMES_MAX
+    if has_more or unlisted > 0:
+        shown.append("others" if has_more else f"{count(unlisted)} more")
+    return and_list(shown)
+
+
+def _hints(result: Result) -> list[str]:
+    """Return what the runner appended to the summary of the checker that decided the verdict."""
+    if match := _INDEPENDENT_HINT.search(result.summary[-LINE_MAX:]):
+        return [match[1]]
+    return [
+        result.summary[len(part.summary) + 2 :]
+        for part in result.checkers.values()
+        if part.verdict == result.verdict and result.summary.startswith(f"{part.summary}; ")
+    ][:1]
 
 
 def circumstances(
@@ -296,74 +456,87 @@ def circumstances(
     *,
     aftermath_ns: int = -1,
 ) -> str:
-    """The faults that triggered the anomaly, and others that were in force when it showed, in words.
+    """Describe in one line the faults that triggered an anomaly or were active when it occurred.
 
-    If there were none, the last fault that ended at most ``aftermath_ns`` before.
+    If there were none, describe the last fault that ended at most ``aftermath_ns`` earlier.
     """
-    operation = failing_operation(anomaly, pick(history, anomaly.ops))
-    if operation is None or not bands:
-        return ""
+    lines = _fault_lines(anomaly, history, bands, nodes, aftermath_ns)
+    return "; ".join(f"{label}: {text}" for label, text in lines)
+
+
+def _fault_lines(
+    anomaly: Anomaly,
+    history: Sequence[Op],
+    bands: Sequence[Application],
+    nodes: Sequence[str],
+    aftermath_ns: int = -1,
+) -> list[Line]:
+    operation = failing_operation(anomaly, pick(history, anomaly.ops)) if bands else None
+    if operation is None:
+        return []
     first_ns, last_ns = (op.time_ns for op in operation)
 
-    def band_text(band: Application) -> str:
-        # The targets of a start that never completed are roles, such as ``leader``, and no nodes.
+    def fault_text(band: Application) -> str:
+        # If the injection never completed, its targets are still roles such as ``leader``.
         targets = tuple(target for target in band.targets if target in nodes or not nodes)
-        words = describe(msgspec.structs.replace(band, targets=targets), nodes)
+        text = describe(msgspec.structs.replace(band, targets=targets), nodes)
         gap_ns = first_ns - band.until_ns(last_ns)
-        return f"{words} until {span(gap_ns)} before" if gap_ns > 0 else words
+        return f"{text} (ended {span(gap_ns)} before the anomaly)" if gap_ns > 0 else text
 
     bands = [band for band in bands if band.effect != "no-effect"]
     triggers = [band for band in bands if band.triggered(last_ns)]
-    in_force = [
+    others = [
         band
         for band in bands
         if band.start_ns <= last_ns
         and band.until_ns(last_ns) >= first_ns
         and band not in triggers
     ]
-    if not triggers and not in_force:
-        recent_bands = [b for b in bands if 0 <= first_ns - b.until_ns(last_ns) <= aftermath_ns]
-        latest_band = max(recent_bands, key=lambda band: band.until_ns(last_ns), default=None)
-        return "" if latest_band is None else f"earlier fault: {band_text(latest_band)}"
-    groups = (("trigger", triggers), ("in force", in_force))
-    return "; ".join(
-        f"{title}: {and_list(list(dict.fromkeys(map(band_text, group)))[:FAULTS_MAX])}"
-        for title, group in groups
-        if group
-    )
+    if not triggers and not others:
+        recent = [b for b in bands if 0 <= first_ns - b.until_ns(last_ns) <= aftermath_ns]
+        others = sorted(recent, key=lambda band: -band.until_ns(last_ns))[:1]
+    return [
+        (label, text)
+        for label, group in (("trigger", triggers), ("fault", others))
+        for text in list(dict.fromkeys(map(fault_text, group)))[:FAULTS_MAX]
+    ]
 
 
-def _valid_text(
-    result: Result, history: Sequence[Op], nodes: Sequence[str], bands: Sequence[Application]
-) -> str:
-    success_count = sum(1 for op in history if op.process != NEMESIS and op.type == "ok")
-    parts = []
-    if success_count:
-        nodes_text = f" on {plural(len(nodes), 'node')}" if nodes else ""
-        length_text = f" in {clock(history[-1].time_ns)}" if history[-1].time_ns >= 0 else ""
-        parts.append(f"{count(success_count)} successful operations{nodes_text}{length_text}")
+# --- valid verdicts -------------------------------------------------------------------------------
+
+
+_ROUTINE_CHECKERS: Final = frozenset(
+    {"availability", "earned", "node-crash", "stats", "undecodable", "unhandled"}
+)
+"""Checkers that every run has.  A valid verdict lists only those of the workload."""
+_OLD_LINEARIZABLE: Final = re.compile(r"^linearizable: \d+ operations on \d+ keys?")
+"""The summary in results of earlier versions, whose count differs from the one in the totals."""
+
+
+def _valid_opening(result: Result) -> tuple[str, list[Line]]:
+    summaries = [
+        _OLD_LINEARIZABLE.sub("the history is linearizable", inner.summary)
+        for name, inner in leaves(result)
+        if name not in _ROUTINE_CHECKERS
+    ]
+    clauses = _clauses(summaries[0]) if summaries else []
+    title, rest = _take_headline(clauses, "all checks passed")
+    return title, _labeled("checked", dict.fromkeys(filter(None, [*rest, *summaries[1:]])))
+
+
+def _injected_lines(bands: Sequence[Application]) -> list[Line]:
     bands = [band for band in bands if band.effect != "no-effect"]
-    # Skip faults whose effect was looked for but never observed, or was always masked by other faults.
-    effective_faults = {
-        band.fault for band in bands if band.effect == "effective" or not band.proof
-    }
-    fault_counts = Counter(band.fault for band in bands if band.fault in effective_faults)
-    if fault_counts:
-        parts.append(
-            "under "
-            f"{and_list([_fault_count_text(name, n) for name, n in sorted(fault_counts.items())])}"
-        )
-    # A composed summary joins those of its checkers by semicolons, the main checker's first.
-    summary = first_sentence(result.summary.split("; ", 1)[0])
-    if not parts:
-        return summary or "no anomaly was found"
-    run_text = " ".join(parts)
-    return f"{run_text}: {summary}" if summary else run_text
+    # Omit a fault that was probed but never confirmed, or that other faults always masked.
+    effective = {band.fault for band in bands if band.effect == "effective" or not band.proof}
+    counts = Counter(band.fault for band in bands if band.fault in effective)
+    return [("faults", and_list([_fault_count_text(*item) for item in sorted(counts.items())]))]
 
 
-_FAULT_NOUNS = {
-    "power": "power failure",
+_FAULT_NOUNS: Final = {
+    "power": "power loss",
     "oom": "out-of-memory kill",
+    "clock": "clock fault",
+    "loss": "packet loss",
     "cpu": "CPU shortage",
     "corruption": "message corruption",
     "rate": "slow link",
@@ -380,17 +553,77 @@ def _fault_count_text(name: str, number: int) -> str:
     return plural(number, noun, nouns)
 
 
-def _undecided_text(result: Result) -> str:
-    reason, summary = result.reason, result.summary
-    if result.verdict == "unknown":
-        for _name, inner in leaves(result):
-            if inner.verdict == "unknown":
-                reason, summary = reason or inner.reason, summary or inner.summary
-    reason_text = (reason or "").replace("-", " ")
-    sentence = first_sentence(summary)
-    if reason_text and sentence and reason_text.lower() not in sentence.lower():
-        return f"{reason_text}: {sentence}"
-    return sentence or REASONS.get(reason or "", reason_text) or "no reason was given"
+# --- unknown verdicts -----------------------------------------------------------------------------
+
+
+_BROAD_REASONS: Final = frozenset({"vacuous", "no-effect", "unfinished"})
+"""Reasons with many possible causes.  The summary makes a better headline than their meaning."""
+_NO_ANOMALY: Final = re.compile(r"no anomal\w+ .*\d operations?$")
+"""A clause that the runner appends to a summary.  Its count is already in the totals."""
+_BUDGET_SPENT: Final = re.compile(r"undecided within the budget(: (allow more \w+$)?|$)")
+"""The start of a summary that only repeats the headline."""
+
+
+def _deciding_result(result: Result) -> Result:
+    """Return the innermost result that explains an unknown verdict."""
+    return next(
+        (
+            inner
+            for _, inner in leaves(result)
+            if inner.verdict == UNKNOWN and result.reason in (None, inner.reason)
+        ),
+        result,
+    )
+
+
+def _unknown_opening(result: Result) -> tuple[str, list[Line]]:
+    decider = _deciding_result(result)
+    reason = decider.reason or ""
+    clauses = [
+        "no anomaly was found" if _NO_ANOMALY.match(clause) else _BUDGET_SPENT.sub("", clause)
+        for clause in _clauses(result.summary or decider.summary)
+    ]
+    clauses = list(filter(None, clauses))
+    title = REASONS.get(reason, "the check was inconclusive")
+    if reason == "budget" and decider.kernel != "counter":
+        title = f"the checker ran out of {_exhausted_resource(decider)}"
+    elif reason in _BROAD_REASONS and clauses:
+        head, _, detail = clauses[0].partition(": ")
+        if _fits_headline(head) and not re.fullmatch(r"key \S+|key \".*", head):
+            title, clauses = head, [*filter(None, [detail]), *clauses[1:]]
+    elif reason not in REASONS:
+        title, clauses = _take_headline(clauses, title)
+    lines = _labeled("details", clauses)
+    return title, lines if reason in REASONS else [("reason", reason), *lines]
+
+
+def _exhausted_resource(result: Result) -> str:
+    return "memory" if re.search(r"\b(of|more) memory\b", result.summary) else "time"
+
+
+def advice_for(result: Result, spec: TestSpec | None = None) -> str:
+    """Return what to change in order to get a verdict instead of unknown, as plain text.
+
+    ``spec`` is None for a history file, which is checked with other flags than a run.  The advice is
+    empty unless the verdict is unknown for a reason in ``UNKNOWN_REASONS``.
+
+    >>> advice_for(Result(verdict="unknown", summary="", reason="budget")).partition(",")[0]
+    'raise --budget-seconds'
+    """
+    decider = _deciding_result(result)
+    reason = UNKNOWN_REASONS.get(decider.reason or "")
+    if result.verdict != UNKNOWN or reason is None:
+        return ""
+    if (
+        decider.reason == "budget" and decider.kernel == "counter"
+    ):  # a fixed limit, not the budget
+        return "add smaller numbers, or record a history with fewer timeouts"
+    if decider.reason == "budget" and _exhausted_resource(decider) == "memory":
+        if spec is None:
+            return "raise --budget-mb, or split the history by key"
+        return "recheck this run with splitbrain check and a larger --budget-mb"
+    advice = reason.advice if spec is not None else reason.file_advice or reason.advice
+    return advice.replace("`", "")
 
 
 # --- witnesses ------------------------------------------------------------------------------------

@@ -59,7 +59,7 @@ from splitbrain.checkers.linearizable.version_order import (
 )
 from splitbrain.checkers.linearizable.wgl import check_wgl
 from splitbrain.checkers.linearizable.zones import check_zones, zones_apply
-from splitbrain.checkers.result_text import show, total_stats
+from splitbrain.checkers.result_text import counted, show, total_stats
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Anomaly, CheckSettings
 from splitbrain.errors import BadOperation, RequestError, UnknownName
 from splitbrain.history.contradictions import with_refused_cas
@@ -160,7 +160,7 @@ class LinearizableChecker:
             anomalies = (*_anomalies(keys, model, budget), *keys.misordered.values())
             summary = f"not linearizable: {anomalies[0].explanation}"
             if len(keys.broken) > 1:
-                summary += f"; {_key_count(len(keys.broken))} broken"
+                summary += f"; {_key_count(len(keys.broken))} are not linearizable"
             if undecided:
                 summary += f"; {_key_count(count)} undecided"
             stats["keys_not_looked_at"] = total - len(keys.outcomes)
@@ -178,18 +178,22 @@ class LinearizableChecker:
         else:
             verdict = VALID
             needed = sorted(n for outcome in keys.outcomes.values() for n in outcome.needed)
-            summary = f"linearizable: {keys.operations} operations on {_key_count(total)}"
+            summary = "the history is linearizable"
+            if total > 1:
+                summary += f"; {_key_count(total)}, each checked separately"
             if needed:
-                summary += f"; {len(needed)} of unknown outcome took effect"
+                summary += f"; {counted(len(needed), 'indeterminate operation')} must have taken effect"
             if keys.versions_skipped and model.family != "register":
                 summary += (
-                    f"; {keys.order_field} not compared in {keys.versions_skipped} results"
+                    f"; the {keys.order_field} was ignored in "
+                    f"{counted(keys.versions_skipped, 'result')}"
                 )
             stats |= {"crashed_needed": len(needed), "needed": needed[:100]}
             stats["operations"] = keys.operations
             if keys.keep_orders:
                 stats["witness"] = keys.witnesses(budget)
         initial_state = show(model.init())
+        subject = "the object" if list(keys.parts) == [None] else "each key"
         result = LinearizableResult(
             verdict=verdict,
             summary=summary,
@@ -197,7 +201,9 @@ class LinearizableChecker:
             anomalies=anomalies,
             stats=stats,
             kernel=keys.engines(),
-            assumed=(f"each key is a {model.name} of its own, first {initial_state}",),
+            assumed=(
+                f"{subject} follows the {model.name} model and starts as {initial_state}",
+            ),
             undecided=tuple(f"key {name}: {why}" for name, why in undecided),
         )
         result.remember(keys.parts, model, partial(decide, engine=engine))
@@ -257,18 +263,15 @@ def _why_unknown(keys: _Keys, requested_order: str | None) -> tuple[str, str] | 
     if undecided or keys.was_stopped:
         count = len(undecided)
         listed = ", ".join(name for name, _ in undecided[:5]) + " ..." * (count > 5)
-        scope = f"{count} of {_key_count(total)} ({listed}), {total - count} decided"
+        scope = f" with {count} of {_key_count(total)} undecided ({listed})"
         if not undecided or list(keys.parts) == [None]:
-            scope = "the history"
+            scope = ""
         resource = "memory" if {why for _, why in undecided} == {"memory"} else "time"
-        return "budget", (
-            f"undecided within the budget: {scope}; allow more {resource}, or use fewer operations "
-            "per key or fewer clients at once"
-        )
+        return "budget", f"the search for a linearization ran out of {resource}{scope}"
     if keys.order_unchecked:
         return "budget", (
-            f"undecided within the budget: the order by {keys.order_field} on "
-            f"{_key_count(keys.order_unchecked)}; without that order the history is linearizable"
+            "the history is linearizable, but the checker ran out of time before it had checked "
+            f"the {keys.order_field} order of {_key_count(keys.order_unchecked)}"
         )
     if requested_order is not None and keys.is_observed and not keys.versions_used:
         raise RequestError(
@@ -278,7 +281,7 @@ def _why_unknown(keys: _Keys, requested_order: str | None) -> tuple[str, str] | 
         )
     if keys.operations and not keys.is_observed:
         what = "a fence" if model.name == "fenced-lock" else f"the state of the {model.name}"
-        text = f"no operation that succeeded observed {what}, so nothing could be checked"
+        text = f"no successful operation observed {what}"
         return "vacuous", text
     return None
 
@@ -549,7 +552,7 @@ def _operation_count(calls: Calls) -> int:
 
 
 def _key_count(number: int) -> str:
-    return "1 key" if number == 1 else f"{number} keys"
+    return counted(number, "key")
 
 
 def file_checker(

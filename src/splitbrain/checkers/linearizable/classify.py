@@ -36,9 +36,9 @@ from typing import Any, Final, NamedTuple
 
 from splitbrain.checkers.linearizable.model import NIL, Model
 from splitbrain.checkers.linearizable.prepare import OPEN, Call, Calls, Outcome, soonest_ends
-from splitbrain.checkers.result_text import show
-from splitbrain.checkers.time_text import in_order, when
-from splitbrain.checkers.verdict import INVALID
+from splitbrain.checkers.result_text import counted, show, step
+from splitbrain.checkers.time_text import when
+from splitbrain.checkers.verdict import INVALID, Step
 from splitbrain.history.history import History
 from splitbrain.history.op import Op
 
@@ -47,11 +47,12 @@ OBSERVERS_MAX: Final = 50
 
 
 class Diagnosis(NamedTuple):
-    """A kind, a sentence, and the calls that the sentence names."""
+    """The kind of a violation, its explanation, the calls that prove it, and its evidence lines."""
 
     kind: str
     explanation: str
     calls: Calls
+    steps: tuple[Step, ...] = ()
 
 
 class _Key:
@@ -137,10 +138,9 @@ def classify(
                 if finding is not None:
                     return finding
     last_call = max((call for call in shrunk if not call.crashed), key=lambda call: call.end)
-    other_count = len(shrunk) - 1
     text = (
-        f"{model.describe(last_call.action)} {_process_text(last_call)} has no linearization point in "
-        f"any order of the {other_count} other operation{'' if other_count == 1 else 's'} around it"
+        f"at {when(last_call.last)}, {call_text(last_call, model)}. No order of that operation and the "
+        f"{counted(len(shrunk) - 1, 'other')} around it explains their results"
     )
     return Diagnosis("not-linearizable", text, (last_call,))
 
@@ -150,25 +150,38 @@ def _observes(call: Call) -> bool:
     return call.action[0] in ("read", "cas") and not call.crashed
 
 
-def _process_text(call: Call) -> str:
-    return f"by process {call.invoke.process} at {when(call.last)}"
+def call_text(call: Call, model: Model) -> str:
+    """Describe a call as a clause in the past tense, such as ``process 3 wrote 5``."""
+    process, action = f"process {call.invoke.process}", call.action
+    if call.crashed:
+        return f"{process} invoked {model.describe(action)} (outcome unknown)"
+    if model.family != "register":
+        return f"{process} completed {model.describe(action)}"
+    value = show(action[1])
+    if call.last.type == "fail":
+        found = f"a value other than {value}" if action[0] == "not" else value
+        return f"{process}'s {call.invoke.f} failed because it found {found}"
+    if action[0] == "cas":
+        return f"{process} changed {value} to {show(action[2])} with a cas"
+    if action == ("write", NIL):
+        return f"{process} deleted the value"
+    verb = {"read": "read", "write": "wrote", "append": "appended"}.get(action[0])
+    return (
+        f"{process} {verb} {value}" if verb else f"{process} completed {model.describe(action)}"
+    )
 
 
-def _observation_text(observer: Call) -> str:
-    text = f"read {show(observer.action[1])}"
-    if observer.action[0] == "cas":
-        text = f"cas of {show(observer.action[1])} to {show(observer.action[2])}"
-    elif observer.last.type == "fail":
-        text = f"failed {observer.invoke.f} that saw {show(observer.action[1])}"
-    return f"{text} {_process_text(observer)}"
+def call_step(call: Call, model: Model, remark: str = "") -> Step:
+    """Return the line of evidence for a call: at its completion, or its invocation if it crashed."""
+    return step(call.invoke if call.crashed else call.last, call_text(call, model) + remark)
 
 
-def _write_text(call: Call) -> str:
-    if call.action[0] == "cas":
-        return f"the cas to {show(call.action[2])}"
-    if call.action == ("write", NIL):
-        return "the delete"
-    return f"the write of {show(call.action[1])}"
+def start_step(call: Call) -> Step:
+    return step(call.invoke, f"process {call.invoke.process} started its {call.invoke.f}")
+
+
+def _acknowledged_step(write: Call, model: Model) -> Step:
+    return call_step(write, model, f", and the {write.invoke.f} was acknowledged")
 
 
 def _find_unwritten(observer: Call, key: _Key) -> Diagnosis | None:
@@ -176,13 +189,20 @@ def _find_unwritten(observer: Call, key: _Key) -> Diagnosis | None:
     invocations = [call.invoke for call in key.writers(value)]
     if value == key.initial or any(invoke.index < observer.end for invoke in invocations):
         return None
+    observation = f"at {when(observer.last)}, {call_text(observer, key.model)}"
+    steps: tuple[Step, ...]
     failed = key.failed_write(value, observer.end)
     if failed is not None:
+        attempt = f"process {failed.process} tried to write {show(value)}"
         text = (
-            f"{_observation_text(observer)} returned a value whose write had failed: process "
-            f"{failed.process} tried to write it at {when(failed)}, without success"
+            f"{observation}. That value was never written successfully: {attempt} at "
+            f"{when(failed)}, but the {failed.f} failed"
         )
-        return Diagnosis("failed-write-visible", text, (observer,))
+        steps = (
+            step(failed, f"{attempt}, but the {failed.f} failed"),
+            call_step(observer, key.model),
+        )
+        return Diagnosis("failed-write-visible", text, (observer,), steps)
     later_failure = key.failed_write(value)
     first = min(
         [*invocations, *([later_failure] if later_failure else [])],
@@ -190,29 +210,24 @@ def _find_unwritten(observer: Call, key: _Key) -> Diagnosis | None:
         default=None,
     )
     if first is None:
-        text = f"{_observation_text(observer)} returned a value that nobody ever tried to write there"
-        return Diagnosis("garbage-read", text, (observer,))
-    text = (
-        f"{_observation_text(observer)} is from the future: the first write of {show(value)}, by "
-        f"process {first.process}, began only at {when(first)}"
-    )
+        remark = f", but no operation ever wrote {show(value)}"
+        steps = (call_step(observer, key.model, remark),)
+        return Diagnosis("garbage-read", observation + remark, (observer,), steps)
+    first_write = f"process {first.process} started the first write of {show(value)}"
+    text = f"{observation}. Only later, at {when(first)}, {first_write}"
     writes = [call for call in key.writes if call.invoke is first]
-    return Diagnosis("future-read", text, (observer, *writes))
+    steps = (call_step(observer, key.model), step(first, first_write))
+    return Diagnosis("future-read", text, (observer, *writes), steps)
 
 
 def _find_overwritten(observer: Call, key: _Key) -> Diagnosis | None:
     overwrite = key.find_overwrite(observer)
     if overwrite is None:
         return None
-    newest, observation = overwrite.newest, _observation_text(observer)
-    writer = f"by process {newest.invoke.process}"
-    ended_at, began_at = in_order(newest.last, observer.invoke)
-    timing = f"before that {observer.invoke.f} began at {began_at}"
-    involved = [call for call in (overwrite.origin, newest, observer) if call is not None]
+    model, newest = key.model, overwrite.newest
+    earlier = [call for call in (overwrite.origin, newest) if call is not None]
     if not overwrite.newer_writes:
-        because = f"{show(newest.action[1])} had been read {writer} at {ended_at}, {timing}"
-        return _stale_read(observer, because, *involved)
-    write, value = f"{_write_text(newest)} {writer}", show(newest.action[-1])
+        return _stale_read(observer, model, earlier)
     first_begins = {newer.action[-1]: newer.begin for newer in reversed(overwrite.newer_writes)}
     witnesses = [
         call
@@ -221,23 +236,35 @@ def _find_overwritten(observer: Call, key: _Key) -> Diagnosis | None:
     ]
     if witnesses:
         witness = min(witnesses, key=lambda call: abs(call.end - observer.begin))
-        verb = "had seen" if witness.end < observer.begin else "saw"
-        because = (
-            f"{write} had finished at {ended_at}, {timing}, and process {witness.invoke.process} "
-            f"{verb} {show(witness.action[1])} at {when(witness.last)}"
-        )
-        return _stale_read(observer, because, *involved, witness)
+        return _stale_read(observer, model, earlier, witness)
+    never_read = f"no read ever returned {show(newest.action[-1])}"
     if not overwrite.newer_reads and _is_lost(observer, overwrite, key):
         text = (
-            f"{write} is lost: it was acknowledged at {ended_at}, yet {observation}, which began later "
-            f"at {began_at}, found an older value, and nobody ever saw {value}"
+            f"{_overwritten_text(observer, newest, model)}. The {newest.invoke.f} is lost: "
+            f"{never_read}"
         )
-        return Diagnosis("lost-write", text, tuple(involved))
-    text = (
-        f"{observation} is stale, or {write} is lost: that had finished at {ended_at}, {timing}, and "
-        f"nobody ever saw {value}"
+        steps = (
+            _acknowledged_step(newest, model),
+            call_step(observer, model, f"; {never_read}"),
+        )
+        return Diagnosis("lost-write", text, (*earlier, observer), steps)
+    stale = _stale_read(observer, model, earlier)
+    doubt = f"{never_read}, so it may be lost"
+    return stale._replace(
+        explanation=(
+            f"{_overwritten_text(observer, newest, model)}. Either the value is stale or the "
+            f"{newest.invoke.f} is lost, because {never_read}"
+        ),
+        steps=(*stale.steps[:-1], call_step(observer, model, f", an older value; {doubt}")),
     )
-    return Diagnosis("stale-read", text, tuple(involved))
+
+
+def _overwritten_text(observer: Call, newer: Call, model: Model) -> str:
+    return (
+        f"at {when(newer.last)}, {call_text(newer, model)}. At {when(observer.last)}, "
+        f"{call_text(observer, model)}, although its {observer.invoke.f} started after that "
+        f"{newer.invoke.f} had completed"
+    )
 
 
 def _is_lost(observer: Call, overwrite: _Overwrite, key: _Key) -> bool:
@@ -253,10 +280,30 @@ def _is_lost(observer: Call, overwrite: _Overwrite, key: _Key) -> bool:
     return was_read_again or not was_overwritten or observer.action[0] == "cas"
 
 
-def _stale_read(observer: Call, because: str, *involved: Call) -> Diagnosis:
-    return Diagnosis(
-        "stale-read", f"{_observation_text(observer)} is stale: {because}", involved
+def _stale_read(
+    observer: Call, model: Model, earlier: Calls, witness: Call | None = None
+) -> Diagnosis:
+    """Diagnose a stale read.
+
+    Args:
+        earlier: calls that led up to the read.  The last one proves that the value was replaced.
+        witness: a call that observed a newer value.
+    """
+    *others, newer = earlier
+    text = _overwritten_text(observer, newer, model)
+    steps = [call_step(call, model) for call in others]
+    steps.append(
+        call_step(newer, model)
+        if newer.action[0] == "read"
+        else _acknowledged_step(newer, model)
     )
+    if witness is not None and witness is not newer:
+        text += f". The newer value was not lost: {call_text(witness, model)} at {when(witness.last)}"
+        steps.append(call_step(witness, model))
+    remark = f", although {show(observer.action[1])} had been overwritten"
+    steps += [start_step(observer), call_step(observer, model, remark)]
+    calls = (*earlier, observer, *([witness] if witness else []))
+    return Diagnosis("stale-read", text, calls, tuple(steps))
 
 
 def _find_applied_twice(observer: Call, key: _Key) -> Diagnosis | None:
@@ -277,31 +324,30 @@ def _find_applied_twice(observer: Call, key: _Key) -> Diagnosis | None:
     if not between or first_read is observer:
         return None
     last_write = max(between, key=lambda call: call.end)
-    replaced_text = (
-        f"{_write_text(last_write)} by process {last_write.invoke.process} had replaced it by"
-    )
-    ended_at, began_at = in_order(last_write.last, observer.invoke)
     newer_values = {call.action[-1] for call in between}
     newer_read = next(
         (c for c in key.observations if c.action[1] in newer_values and c.begin > observer.end),
         None,
     )
+    model, origin = key.model, origins[0]
     if newer_read is not None:
-        because = (
-            f"it had been read {_process_text(first_read)}, {replaced_text} {ended_at}, before that "
-            f"{observer.invoke.f} began at {began_at}, and {_observation_text(newer_read)} came after "
-            "it"
-        )
-        return _stale_read(
-            observer, because, origins[0], first_read, last_write, observer, newer_read
-        )
+        return _stale_read(observer, model, (origin, first_read, last_write), newer_read)
     text = (
-        f"{_write_text(origins[0])} by process {origins[0].invoke.process} took effect twice: process "
-        f"{first_read.invoke.process} read {show(value)} at {when(first_read.last)}, {replaced_text} "
-        f"{when(last_write.last)}, and {_observation_text(observer)} saw it again"
+        f"the only write of {show(value)}, by process {origin.invoke.process}, took effect twice. "
+        f"Process {first_read.invoke.process} read that value at {when(first_read.last)}, and "
+        f"{call_text(last_write, model)} at {when(last_write.last)}. After that, at "
+        f"{when(observer.last)}, {call_text(observer, model)}"
+    )
+    steps = (
+        call_step(origin, model),
+        call_step(first_read, model),
+        _acknowledged_step(last_write, model),
+        call_step(
+            observer, model, f"; {show(value)} was back, although it was written only once"
+        ),
     )
     return Diagnosis(
-        "write-applied-twice", text, (origins[0], first_read, last_write, observer)
+        "write-applied-twice", text, (origin, first_read, last_write, observer), steps
     )
 
 

@@ -28,20 +28,26 @@ If no states could be computed, ``states`` is empty and ``unstated`` says why.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
 import msgspec
 
 from splitbrain.checkers.budget import Budget
-from splitbrain.checkers.linearizable.classify import classify, contradiction
+from splitbrain.checkers.linearizable.classify import (
+    call_step,
+    classify,
+    contradiction,
+    start_step,
+)
 from splitbrain.checkers.linearizable.jit import check_jit, reachable_values, useful_crashed
 from splitbrain.checkers.linearizable.longest_order import calls_until
 from splitbrain.checkers.linearizable.model import OBSERVING, Model
 from splitbrain.checkers.linearizable.possible_states import possible_states, why_not
 from splitbrain.checkers.linearizable.prepare import OPEN, Call, Calls, Outcome, renumbered
-from splitbrain.checkers.result_text import key_prefix, show
-from splitbrain.checkers.verdict import INVALID, Anomaly
+from splitbrain.checkers.result_text import because, key_prefix, show
+from splitbrain.checkers.verdict import INVALID, Anomaly, Step
 from splitbrain.history.history import History
 
 OPS_MAX: Final = 12
@@ -52,6 +58,8 @@ WITNESS_MAX: Final = 8
 ORDER_MAX: Final = 60
 NEXT_MAX: Final = 8
 TEXT_MAX: Final = 200
+CONTEXT_STEPS_MAX: Final = 5
+NAMED_STATES_MAX: Final = 3
 
 NO_STATES_REASONS: Final[Mapping[str | None, str]] = {
     "time": "the states could not be found within the time left for explaining",
@@ -79,11 +87,11 @@ def explain(
     budget = budget.part(SECONDS)
     if outcome.reason is None:
         few = _shrunk_calls(calls, model, outcome, budget)
-        kind, explanation, named = classify(few, calls, history, model)
+        kind, explanation, named, steps = classify(few, calls, history, model)
     else:
         calls = few = renumbered(calls[number] for number in outcome.blamed)
         named = few[-OPS_MAX:]
-        kind, explanation = "not-linearizable", outcome.reason
+        kind, explanation, steps = "not-linearizable", outcome.reason, ()
     # The calls that the sentence names, then those nearest to the end.
     by_index = {call.begin: call for call in named}
     for call in sorted(few, key=lambda call: -call.begin):
@@ -103,7 +111,37 @@ def explain(
         ops=_indexes(shown),
         key=key,
         picture=picture,
+        steps=steps or _generic_steps(shown, model, outcome.reason, picture),
     )
+
+
+_TIME: Final = re.compile(r" at (\d+\.\d{9} s|event \d+)\b")
+
+
+def _generic_steps(
+    calls: Calls, model: Model, reason: str | None, picture: Mapping[str, Any]
+) -> tuple[Step, ...]:
+    """List the last calls up to the violation, followed by the reason why no order fits them."""
+    if reason is not None:
+        lines = sorted((call_step(call, model) for call in calls), key=lambda line: line.op)
+        return (*lines, *map(because, _TIME.sub("", reason).split("; ")))
+    completed = [call for call in calls if not call.crashed]
+    failed = next((call for call in completed if call.last.index == picture.get("op")), None)
+    failed = failed or max(completed, key=lambda call: call.end)
+    others = [call for call in calls if call is not failed and call.begin < failed.end]
+    lines = sorted((call_step(call, model) for call in others), key=lambda line: line.op)
+    conclusion = f"no order of the operations allows {model.describe(failed.action)}"
+    states = picture.get("states", ())
+    is_exact = picture.get("scope") == "whole" and not picture.get("left_out")
+    can_change = any(
+        state["more_next"] or any("leads" in option for option in state["next"])
+        for state in states
+    )
+    if is_exact and not can_change and 0 < len(states) <= NAMED_STATES_MAX:
+        names = " or ".join(dict.fromkeys(state["state"] for state in states))
+        conclusion += f"; the state could only be {names}"
+    last_lines = (start_step(failed), call_step(failed, model), because(conclusion))
+    return (*lines[-CONTEXT_STEPS_MAX:], *last_lines)
 
 
 def _shrunk_calls(calls: Calls, model: Model, outcome: Outcome, budget: Budget) -> Calls:
@@ -127,12 +165,13 @@ def _shrunk_calls(calls: Calls, model: Model, outcome: Outcome, budget: Budget) 
 def unexplained(key: Any, calls: Calls, outcome: Outcome) -> Anomaly:
     """The violation without an explanation, if no time is left for one."""
     failed = () if outcome.failed_at is None else (outcome.failed_at,)
+    text = "no order of the operations explains their results"
     return Anomaly(
         kind="not-linearizable",
-        explanation=f"{key_prefix(key)}its {len(calls)} operations have no linearization; the budget "
-        "ended before the cause was found",
+        explanation=f"{key_prefix(key)}{text}. The checker ran out of time before it found the cause",
         ops=_indexes(calls[number] for number in (*outcome.blamed, *failed)),
         key=key,
+        steps=(because(f"{text}; the checker ran out of time before it found the cause"),),
     )
 
 

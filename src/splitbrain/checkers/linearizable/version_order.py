@@ -24,6 +24,7 @@ from typing import Any, cast
 import msgspec
 
 from splitbrain.checkers.budget import Budget
+from splitbrain.checkers.linearizable.classify import call_step
 from splitbrain.checkers.linearizable.model import (
     NIL,
     Action,
@@ -35,9 +36,8 @@ from splitbrain.checkers.linearizable.model import (
 from splitbrain.checkers.linearizable.prepare import Call, Calls, Outcome, events_of
 from splitbrain.checkers.linearizable.sequential_object import ANY
 from splitbrain.checkers.linearizable.wgl import check_wgl
-from splitbrain.checkers.result_text import anomaly, key_prefix
-from splitbrain.checkers.time_text import in_order, when
-from splitbrain.checkers.verdict import INVALID, VALID, Anomaly
+from splitbrain.checkers.result_text import anomaly_from_steps, because
+from splitbrain.checkers.verdict import INVALID, VALID, Anomaly, Step
 from splitbrain.errors import BadOperation
 from splitbrain.history.contradictions import with_replaced
 from splitbrain.history.history import Frozen, History
@@ -247,35 +247,27 @@ def version_anomaly(
 ) -> Anomaly:
     """The anomaly of calls that are not linearizable in the order of their versions."""
 
-    def call_text(call: Call) -> str:
+    def version_step(call: Call) -> Step:
         version = versions.get(call.number)
         version_text = (
             f"no {field}" if version is None else f"{field} {' '.join(map(str, version))}"
         )
-        return (
-            f"{model.describe(call.action)} by process {call.invoke.process} ({version_text})"
-        )
+        return call_step(call, model, f" ({version_text})")
 
     involved = [calls[number] for number in blamed]
     misfit = involved[-1]
     if len(involved) > 1 and versions[blamed[0]] == versions[blamed[1]]:
-        text = (
-            f"{call_text(involved[0])} and {call_text(misfit)} have the same {field}, but it must grow "
-            "with each change"
-        )
+        reason = f"both have the same {field}, but it must increase with every change"
     elif len(involved) > 1:
-        end_time, begin_time = in_order(involved[0].last, misfit.invoke)
-        text = (
-            f"{call_text(misfit)} began at {begin_time}, after {call_text(involved[0])} had ended at "
-            f"{end_time}"
-        )
+        reason = f"the second operation started after the first had completed, but its {field} is lower"
     else:
-        text = f"{call_text(misfit)} at {when(misfit.last)} does not fit the order by {field}"
+        reason = (
+            f"the result of process {misfit.invoke.process}'s {misfit.invoke.f} is impossible if "
+            f"operations take effect in {field} order"
+        )
         lower_versions = [n for n in versions if versions[n] < versions.get(misfit.number, ())]
         if lower_versions:
             involved.insert(0, calls[max(lower_versions, key=lambda n: (versions[n], n))])
-            text += f", after {call_text(involved[0])}"
     ops = [op for call in involved for op in (call.invoke, call.last)]
-    return anomaly(
-        "version-order", key_prefix(key) + text, *ops, key=key, culprit=misfit.last.index
-    )
+    steps = [*map(version_step, involved), because(reason)]
+    return anomaly_from_steps("version-order", steps, *ops, key=key, culprit=misfit.last.index)

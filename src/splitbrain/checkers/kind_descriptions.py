@@ -1,0 +1,548 @@
+"""Titles and descriptions of the anomaly kinds, and of the reasons for an unknown verdict.
+
+Verdict headlines use the titles, and the reference page is generated from these tables.
+
+    >>> title_of("lost-write"), title_of("G1a")
+    ('lost write', 'aborted read (G1a)')
+    >>> title_of("G-single-realtime")
+    'real-time order violation (G-single-realtime)'
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final, NamedTuple
+
+
+class KindDescription(NamedTuple):
+    """The documentation of one anomaly kind.
+
+    Attributes:
+        title: a short noun phrase that can be followed by "on key 5".
+        category: the section of the reference page that lists the kind.
+        description: one or two sentences that make sense on their own.
+    """
+
+    title: str
+    category: str
+    description: str
+
+
+class UnknownReason(NamedTuple):
+    """The documentation of one reason for an unknown verdict.
+
+    Attributes:
+        meaning: a clause that is short enough for a headline.
+        advice: what to change in order to get a verdict from a run.
+        file_advice: what to change for a history file, if that differs.
+    """
+
+    meaning: str
+    advice: str
+    file_advice: str = ""
+
+
+class _Entry(NamedTuple):
+    title: str
+    description: str
+
+
+_KINDS_BY_CATEGORY: Final[Mapping[str, Mapping[str, _Entry]]] = {
+    "Single keys": {
+        "stale-read": _Entry(
+            "stale read",
+            "A read returned an old value, although a newer value had been acknowledged or "
+            "read before the read began.",
+        ),
+        "lost-write": _Entry(
+            "lost write",
+            "A write was acknowledged, but it is missing from later reads or from the stored data.",
+        ),
+        "future-read": _Entry(
+            "read of a future write",
+            "A read returned a value before the write of that value began, or a transaction "
+            "read a value that is newer than its snapshot.",
+        ),
+        "garbage-read": _Entry(
+            "read of an unwritten value",
+            "A value was read or stored that no operation wrote, or that cannot be decoded.",
+        ),
+        "failed-write-visible": _Entry(
+            "read of a failed write",
+            "A write was reported as failed, but its value was read.",
+        ),
+        "write-applied-twice": _Entry(
+            "write applied twice",
+            "One write took effect twice, for example because it was retried after a timeout.",
+        ),
+        "not-linearizable": _Entry(
+            "linearizability violation",
+            "No order of the operations is consistent with both their results and their "
+            "timing. Each pair of operations may still look correct.",
+        ),
+        "version-order": _Entry(
+            "version order violation",
+            "The revisions or versions that the server reported contradict the order that "
+            "clients observed.",
+        ),
+        "stale-beyond-bound": _Entry(
+            "staleness bound exceeded",
+            "A read returned data that had been out of date for longer than the staleness "
+            "bound allows.",
+        ),
+    },
+    "Transactions": {
+        "G0": _Entry(
+            "write cycle (G0)",
+            "Transactions overwrote each other's writes in a cycle, so different keys imply "
+            "different transaction orders. This is also called a dirty write.",
+        ),
+        "G1a": _Entry(
+            "aborted read (G1a)",
+            "A transaction read a value that was written by a failed transaction.",
+        ),
+        "G1b": _Entry(
+            "intermediate read (G1b)",
+            "A transaction read a value that another transaction wrote and then changed again "
+            "before it committed.",
+        ),
+        "G1c": _Entry(
+            "circular information flow (G1c)",
+            "Transactions read or overwrote each other's writes in a cycle, so none of them "
+            "can have committed first.",
+        ),
+        "G-single": _Entry(
+            "read skew (G-single)",
+            "A transaction missed a write by another transaction, but also depends on that "
+            "transaction. The dependency cycle has exactly one anti-dependency (a read that "
+            "missed a write).",
+        ),
+        "G-nonadjacent": _Entry(
+            "dependency cycle (G-nonadjacent)",
+            "A dependency cycle has several anti-dependencies (reads that missed a write), and "
+            "no two of them are adjacent. A long fork is an example, and snapshot isolation "
+            "forbids it.",
+        ),
+        "G2-item": _Entry(
+            "anti-dependency cycle (G2-item)",
+            "A dependency cycle has two adjacent anti-dependencies (reads that missed a "
+            "write), as in write skew. Snapshot isolation allows this, but serializability "
+            "does not.",
+        ),
+        "G-monotonic": _Entry(
+            "non-monotonic view (G-monotonic)",
+            "A transaction read one write of another transaction, and then read a value older "
+            "than another of that transaction's writes.",
+        ),
+        "dirty-update": _Entry(
+            "dirty update",
+            "A committed transaction appended to a list that contained an element from a "
+            "failed transaction.",
+        ),
+        "aborted-read": _Entry(
+            "aborted read",
+            "A read returned a value from a transaction that, according to the stored data, "
+            "never committed.",
+        ),
+        "intermediate-read": _Entry(
+            "intermediate read",
+            "A read returned a value that the writing transaction overwrote before it committed.",
+        ),
+        "internal": _Entry(
+            "internally inconsistent transaction",
+            "A read contradicts an earlier read or write of the same transaction.",
+        ),
+        "incompatible-order": _Entry(
+            "incompatible list orders",
+            "Reads of one list disagree on the order of its elements, so no single order of "
+            "appends explains them all.",
+        ),
+        "duplicate-elements": _Entry(
+            "duplicate list element",
+            "A read returned a list that contains an element twice, although the element was "
+            "appended only once.",
+        ),
+        "lost-update": _Entry(
+            "lost update",
+            "Two transactions updated the same key, and the later one based its update on a "
+            "value that did not include the earlier update.",
+        ),
+        "fractured-read": _Entry(
+            "fractured read",
+            "A read observed some of a transaction's writes, but not all of them.",
+        ),
+        "non-repeatable-read": _Entry(
+            "non-repeatable read",
+            "A transaction read the same key twice and got different values, although it did "
+            "not write the key.",
+        ),
+        "write-skew": _Entry(
+            "write skew",
+            "Two concurrent transactions each changed data that the other had read, and both "
+            "committed. Snapshot isolation allows this, but serializability does not.",
+        ),
+        "long-fork": _Entry(
+            "long fork",
+            "Two reads observed two independent writes in opposite orders: each read saw one "
+            "write and missed the other.",
+        ),
+        "phantom": _Entry(
+            "phantom in a range scan",
+            "A serializable transaction committed although another transaction had inserted a "
+            "key into a range that it had scanned.",
+        ),
+        "not-serializable": _Entry(
+            "serializability violation",
+            "A serializable transaction committed although another transaction had changed "
+            "data that it had read.",
+        ),
+        "causality-violation": _Entry(
+            "causality violation",
+            "A transaction read an old value, although a newer write causally preceded it.",
+        ),
+        "cyclic-versions": _Entry(
+            "cyclic version order",
+            "The order of a key's versions that follows from the assumptions given with "
+            "`--versions` contains a cycle.",
+        ),
+        "version-changed": _Entry(
+            "inconsistent historical reads",
+            "Two reads of one key at the same past timestamp returned different values.",
+        ),
+        "wrong-total": _Entry(
+            "wrong total balance",
+            "The account balances in one read do not add up to the expected total, although "
+            "transfers only move money between accounts.",
+        ),
+        "negative-balance": _Entry(
+            "negative balance",
+            "A read returned a negative account balance, although transfers must not overdraw "
+            "an account.",
+        ),
+        "wrong-accounts": _Entry(
+            "wrong set of accounts",
+            "A read of all accounts omitted an account or its balance, or returned an account "
+            "that does not exist.",
+        ),
+    },
+    "Transaction timestamps and stored records": {
+        "timestamp-order": _Entry(
+            "timestamps out of order",
+            "A timestamp was issued twice, or is smaller than one that had been issued before "
+            "it was requested.",
+        ),
+        "stale-snapshot": _Entry(
+            "stale snapshot",
+            "A transaction began after another one was acknowledged, but its snapshot is older "
+            "than that commit.",
+        ),
+        "snapshot-changed": _Entry(
+            "changed snapshot",
+            "The stored data contains a version that a snapshot read should have returned, but "
+            "the read returned an older one.",
+        ),
+        "commit-below-read": _Entry(
+            "commit behind an earlier read",
+            "A transaction committed with a timestamp below that of a read that had already "
+            "been served. This changed the snapshot after it was read.",
+        ),
+        "commit-ts-too-early": _Entry(
+            "premature commit timestamp",
+            "A two-phase commit requested its commit timestamp before all of its prewrites "
+            "were acknowledged.",
+        ),
+        "commit-ts-mistold": _Entry(
+            "misreported commit timestamp",
+            "The commit timestamp that a client received differs from the one stored with its writes.",
+        ),
+        "duplicate-commit-ts": _Entry(
+            "duplicate commit timestamp",
+            "Two transactions committed writes to the same key with the same timestamp.",
+        ),
+        "commit-order": _Entry(
+            "commits out of order",
+            "The stored commit records of a key are in an impossible order. For example, a "
+            "commit timestamp is not greater than its start timestamp.",
+        ),
+        "write-overlap": _Entry(
+            "undetected write conflict",
+            "Two concurrent transactions wrote the same key and both committed, although the "
+            "later commit should have been rejected.",
+        ),
+        "insert-over-value": _Entry(
+            "insert over an existing value",
+            "An insert succeeded although the key already had a value.",
+        ),
+        "torn-commit": _Entry(
+            "torn commit",
+            "The stored commit records of one transaction disagree: they have different "
+            "timestamps, or a secondary key is committed and the primary key is not.",
+        ),
+        "half-transaction": _Entry(
+            "partially stored transaction",
+            "Some writes of an acknowledged transaction are stored, and others are missing.",
+        ),
+        "committed-and-rolled-back": _Entry(
+            "commit and rollback of one transaction",
+            "A key has both a commit record and a rollback record for the same transaction.",
+        ),
+        "ghost-commit": _Entry(
+            "commit of a failed transaction",
+            "A transaction is stored as committed, although it was reported to its client as failed.",
+        ),
+        "foreign-commit": _Entry(
+            "commit of an unknown transaction",
+            "The stored data contains a commit by a transaction that no client started.",
+        ),
+        "value-missing": _Entry(
+            "missing stored value",
+            "A commit record or lock does not have the value that its transaction wrote.",
+        ),
+        "two-locks": _Entry(
+            "conflicting locks",
+            "A key is locked by two transactions at the same time, and the locks are not both shared.",
+        ),
+        "lock-left": _Entry(
+            "leftover lock",
+            "A transaction still holds a lock after its locks were resolved.",
+        ),
+    },
+    "Sets": {
+        "lost-element": _Entry(
+            "lost element",
+            "An element was added to a set, queue or log, but later reads, dequeues or polls "
+            "did not return it.",
+        ),
+        "stale-element": _Entry(
+            "temporarily missing element",
+            "A read missed an element that was already in the set, and a later read returned "
+            "it. This is an anomaly only if the set must be linearizable.",
+        ),
+        "duplicate-element": _Entry(
+            "duplicate element",
+            "A set, queue or log returned an element more often than it was added.",
+        ),
+        "phantom-element": _Entry(
+            "unexpected element",
+            "A set, queue or log returned an element that no client tried to add.",
+        ),
+        "missing-element": _Entry(
+            "unreplicated element",
+            "An element of a replicated set was still missing from a node after the time "
+            "allowed for convergence.",
+        ),
+    },
+    "Queues and logs": {
+        "out-of-order": _Entry(
+            "elements out of order",
+            "A queue returned elements in a different order than they were enqueued, or the "
+            "offsets of a log went backward.",
+        ),
+        "offset-conflict": _Entry(
+            "two messages at one offset",
+            "Two different messages were reported at the same offset of a log.",
+        ),
+        "wrong-offset": _Entry(
+            "wrong consumer offset",
+            "A consumer resumed from an offset beyond the last one that any consumer had read.",
+        ),
+    },
+    "Counters, locks and other services": {
+        "wrong-sum": _Entry(
+            "wrong final counter value",
+            "A node's final counter value is not the sum of the acknowledged adds, whichever "
+            "adds of unknown outcome are included.",
+        ),
+        "impossible-sum": _Entry(
+            "impossible counter value",
+            "A read returned a counter value outside the range that the adds invoked so far "
+            "can produce.",
+        ),
+        "duplicate-value": _Entry(
+            "duplicate increment result",
+            "Two increments of a counter returned the same value, so one of them was lost.",
+        ),
+        "value-order": _Entry(
+            "increments out of commit order",
+            "An increment with a later commit timestamp set a counter to a smaller value than "
+            "an earlier increment.",
+        ),
+        "value-went-back": _Entry(
+            "decreasing value",
+            "An increment set a counter to a smaller value than an increment that had "
+            "completed before it began.",
+        ),
+        "two-holders": _Entry(
+            "mutual exclusion violation",
+            "Two processes held the same lock at the same time.",
+        ),
+        "duplicate-id": _Entry(
+            "duplicate ID",
+            "An ID generator returned the same ID more than once.",
+        ),
+        "wrong-echo": _Entry(
+            "wrong echo reply",
+            "The reply to an echo request differs from the request.",
+        ),
+    },
+    "Replicas and nodes": {
+        "divergence": _Entry(
+            "nodes did not converge",
+            "Two nodes returned different values after all writes had finished, all faults "
+            "were healed, and the time allowed for convergence had passed.",
+        ),
+        "replica-divergence": _Entry(
+            "diverged replicas",
+            "Replicas of one region contain different data, although they have applied the "
+            "same log entries.",
+        ),
+        "replicas-differ": _Entry(
+            "diverged transaction records",
+            "Replicas at the same applied index have different locks or commit records.",
+        ),
+        "lost-table": _Entry(
+            "lost table",
+            "A node that had served the test's table later reported that the table does not exist.",
+        ),
+        "node-crash": _Entry(
+            "node crash",
+            "A node exited or failed an assertion although no fault stopped it, or it could "
+            "not restart after a power loss.",
+        ),
+        "unhandled-error": _Entry(
+            "unhandled client error",
+            "An operation raised an exception that the client does not handle. This is an "
+            "anomaly only if the checker option `unhandled` is `fail`.",
+        ),
+    },
+}
+
+DESCRIPTIONS: Final[Mapping[str, KindDescription]] = {
+    kind: KindDescription(title, category, description)
+    for category, kinds in _KINDS_BY_CATEGORY.items()
+    for kind, (title, description) in kinds.items()
+}
+"""Every kind that a bundled checker reports, without the suffixes in ``ORDER_SUFFIXES``."""
+
+ORDER_SUFFIXES: Final[Mapping[str, KindDescription]] = {
+    "process": KindDescription(
+        "session order violation",
+        "Transactions",
+        "A kind that ends in `-process` is an anomaly only because each client's transactions "
+        "must take effect in the order in which the client ran them.",
+    ),
+    "realtime": KindDescription(
+        "real-time order violation",
+        "Transactions",
+        "A kind that ends in `-realtime` is an anomaly only because a transaction must take "
+        "effect after those that completed before it began. A stale read is the usual cause.",
+    ),
+}
+"""Suffixes that the isolation checkers append to a kind, as in ``G-single-realtime``."""
+
+
+def description_of(kind: str) -> KindDescription | None:
+    """Return the description of a kind, with or without a suffix, or None for a custom kind."""
+    base_kind, _, suffix = kind.rpartition("-")
+    if base_kind in DESCRIPTIONS and suffix in ORDER_SUFFIXES:
+        order = ORDER_SUFFIXES[suffix]
+        description = f"{DESCRIPTIONS[base_kind].description} {order.description}"
+        return KindDescription(f"{order.title} ({kind})", order.category, description)
+    return DESCRIPTIONS.get(kind)
+
+
+def title_of(kind: str) -> str:
+    """Return the title of a kind.  The title of a custom kind is its name, split into words."""
+    description = description_of(kind)
+    if description is not None:
+        return description.title
+    return " ".join(kind.replace("-", " ").replace("_", " ").split()) or "anomaly"
+
+
+UNKNOWN_REASONS: Final[Mapping[str, UnknownReason]] = {
+    "budget": UnknownReason(
+        "the checker ran out of time or memory",
+        "raise `--option check-seconds`, or recheck this run with `splitbrain check "
+        "--budget-seconds`; a lower `--concurrency` makes histories easier to check",
+        "raise `--budget-seconds`, or record a history with fewer concurrent operations per key",
+    ),
+    "vacuous": UnknownReason(
+        "too few operations succeeded to check anything",
+        "fix the errors that clients report, or run longer with `--time-limit`",
+        "check that `--model` matches the history, and that the history contains successful "
+        "writes and reads",
+    ),
+    "no-effect": UnknownReason(
+        "a requested fault had no confirmed effect",
+        "run longer with `--time-limit`, or remove the fault from `--nemesis` or `--faults`",
+    ),
+    "refused": UnknownReason(
+        "too many operations failed while no fault was active",
+        "lower `--rate` or raise `--option op-timeout`; if these failures are expected, lower "
+        "`--option answered-share`",
+    ),
+    "no-progress": UnknownReason(
+        "the system did not recover after the last fault was healed",
+        "check the nodes' logs; if recovery is only slow, raise `--option recovery-seconds`",
+    ),
+    "no-answer": UnknownReason(
+        "an operation hung far beyond the client's timeout",
+        "make the client enforce its timeout; if operations need more time, raise `--option "
+        "op-timeout`",
+    ),
+    "not-recovered": UnknownReason(
+        "the replicas did not recover after the last fault was healed",
+        "check the nodes' logs; if recovery is only slow, raise `--option recovery-seconds`",
+    ),
+    "not-compared": UnknownReason(
+        "too few replicas were available to compare",
+        "use more `--nodes`, or skip the comparison with `--check none`",
+    ),
+    "unfinished": UnknownReason(
+        "the run ended early",
+        "fix the error that ended the run, if there was one, and run the test again",
+    ),
+    "unread": UnknownReason(
+        "the final reads could not confirm every acknowledged write",
+        "check that every node serves reads at the end; if recovery is slow, raise `--option "
+        "recovery-seconds`",
+    ),
+    "unobserved": UnknownReason(
+        "some acknowledged messages were never read, so they may be lost",
+        "check that the final reads succeed; if recovery is slow, raise `--option recovery-seconds`",
+        "record a history that ends by reading or draining all remaining messages",
+    ),
+    "too-early": UnknownReason(
+        "the last reads came too early to show whether the nodes converge",
+        "check that every node serves reads at the end; if recovery is slow, raise `--option "
+        "recovery-seconds`",
+        "record final reads later, or lower `--converge-seconds` if the system should converge sooner",
+    ),
+    "undecided": UnknownReason(
+        "the isolation level could be neither proven nor ruled out",
+        "check a different `--level`",
+        "check a different `--level`, or record a history that ends by reading every key",
+    ),
+    "no-evidence": UnknownReason(
+        "some transactions cannot be checked because their timestamps or outcomes are unknown",
+        "make the client record the timestamps of every transaction, or run again with another "
+        "`--seed`",
+    ),
+    "order": UnknownReason(
+        "the verdict depends on an order of events that the history leaves ambiguous",
+        "record more precise times from a single clock, or give each event an index and omit the times",
+    ),
+    "refused-request": UnknownReason(
+        "a checker rejected the history or its options",
+        "correct the history or the option that the checker rejected",
+    ),
+    "checker-crashed": UnknownReason(
+        "a checker crashed",
+        "fix the checker, or report the bug if the checker is bundled; `--json` prints the traceback",
+    ),
+    "broken-contract": UnknownReason(
+        "a checker returned a malformed result",
+        "fix the checker so that it returns a well-formed `Result`",
+    ),
+}
+"""Every ``Result.reason`` that splitbrain reports.  Advice marks flags with Markdown backticks."""
