@@ -33,7 +33,7 @@ for line in sys.stdin:
     message = json.loads(line)
     request = message["body"]
     if request["type"] == "init":
-        client = pymongo.MongoClient(operation"mongodb://{request['address']}")
+        client = pymongo.MongoClient(f"mongodb://{request['address']}")
         collection, session = client.splitbrain.rows, client.start_session()
         reply = {"type": "init_ok"}
     else:

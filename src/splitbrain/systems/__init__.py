@@ -1,1 +1,1 @@
-"""The systems under test, a module or package for each database."""
+"""The systems under test, with one module or package for each database."""

@@ -1,16 +1,4 @@
-"""A system of your own that runs already, in a few lines: its client.
-
-::
-
-    class Shop(EndpointSystem):
-        name = "shop"
-        client = MyClient                   # MyClient("db.example:4001", 5.0).get("key")
-
-    SYSTEMS = {"shop": Shop}
-
-The client is as for ``ProgramSystem``.  The addresses of ``--endpoints`` are passed to it as they are.
-The test uses keys of its own, and deletes them at the end.
-"""
+"""``EndpointSystem``, the base class of plugins that test an existing cluster."""
 
 from __future__ import annotations
 
@@ -35,34 +23,59 @@ _WRITE_METHODS: Final = frozenset({"put", "cas"})
 
 
 def addresses_of(spec: TestSpec) -> tuple[str, ...]:
-    """The addresses of ``--endpoints``, as the user's client understands them.
+    """Return the addresses of ``--endpoints`` unparsed, for the user's client to interpret.
 
     Raises:
-        RequestError: there are none, or one contains a password.
+        RequestError: there is no address, or an address contains a password.
     """
     addresses = endpoints.addresses_of(spec)
     if not addresses:
-        raise RequestError(f"system {spec.system} runs already: give --endpoints ADDRESS")
+        raise RequestError(
+            f"system {spec.system} tests an existing cluster. Specify it with --endpoints "
+            "ADDRESS."
+        )
     return addresses
 
 
 class EndpointSystem(ProgramSystem):
-    """A system that runs before and after the test; derive yours from it."""
+    """Base class for an existing cluster, which splitbrain neither starts nor stops.
+
+    A subclass needs only a name and a client::
+
+        class Shop(EndpointSystem):
+            name = "shop"
+            client = MyClient  # used as MyClient("db.example:4001", 5.0).get("key")
+
+        SYSTEMS = {"shop": Shop}
+
+    Run it with ``splitbrain run register --load shop.py --system shop --endpoints ADDRESS``. The
+    client follows the rules described for ``ProgramSystem``. It receives each address of
+    ``--endpoints`` unchanged. Addresses are saved with the run, so they must not contain a
+    password; let the client read the password from the environment.
+
+    Every key and queue name gets a prefix that is unique to the run. At the end, splitbrain removes
+    the keys that it wrote by calling the client's ``delete`` method. It does not remove queues.
+
+    splitbrain does not control the servers, so it cannot inject faults. You can cause faults
+    yourself while the test runs.
+    """
 
     takes_endpoints = True
     fault_model: Mapping[Fault, Limit] = {}
-    election_s = 2.5  # its real election timeout is unknown
+    election_s = 2.5  # a guess, because the real election timeout is unknown
 
     def validate(self, spec: TestSpec) -> None:
-        """Refuse an impossible test before anything is sent.
+        """Reject an invalid test before any request is sent.
 
         Raises:
-            RequestError: the class or an address is missing, or an address contains a password.
-            Unsupported: faults.
+            RequestError: the class has no ``client``, no address was given, or an address contains
+                a password.
+            Unsupported: the test requests faults.
         """
         if not hasattr(type(self), "client"):
             raise RequestError(
-                f"system {self.name!r} needs a class attribute client; see docs/databases.md"
+                f"system {self.name!r} must define the class attribute client. See "
+                "docs/guides/add-a-database.md."
             )
         addresses_of(spec)
         refuse_faults(spec)
@@ -77,13 +90,14 @@ class EndpointSystem(ProgramSystem):
 
 
 class TrackedSystem(ExistingSystem):
-    """Records which keys the test changes, and deletes them at the end.
+    """An existing cluster that records which keys the test changes, and deletes them at the end.
 
-    Queues stay, and so do keys of transactions if their client has no ``delete``.
+    Queues are not deleted. Keys written by transactions are deleted only if the client has a
+    ``delete`` method.
 
     Args:
-        connect: opens a session of the test's vocabulary with an address.
-        system: reports the servers' versions.
+        connect: opens a session of the test's vocabulary at an address.
+        system: reports the versions of the servers.
     """
 
     def __init__(
@@ -103,10 +117,10 @@ class TrackedSystem(ExistingSystem):
         super().__init__(spec, addresses, open_tracked, self._remove)
 
     async def ready(self) -> None:
-        """Open a session at every server, and read a key if it has any.
+        """Open a session with every server, and read a key if the vocabulary is ``kv``.
 
         Raises:
-            HostError: a server does not answer, or refuses the login.
+            HostError: a server does not respond, or rejects the login.
         """
         if self._vocabulary == "kv":
             await super().ready()
@@ -115,7 +129,9 @@ class TrackedSystem(ExistingSystem):
             try:
                 await Prefixed(await self._connect(endpoint), "").close()
             except (Definite, Undetermined, OSError) as error:
-                raise HostError(f"{endpoint.address} does not serve: {error}") from error
+                raise HostError(
+                    f"cannot use the server at {endpoint.address}: {error}"
+                ) from error
 
     async def server_versions(self) -> Sequence[str]:
         addresses = (endpoint.url for endpoint in self.endpoints.values())
@@ -126,7 +142,7 @@ class TrackedSystem(ExistingSystem):
         return _Transactions(session, self.prefix, self.changed)
 
     queue = lock = ExistingSystem.kv
-    """They are named by the first argument, as keys are."""
+    """Queues and locks are named by the first argument, so they get the same prefix as keys."""
 
     async def _remove(self, endpoint: Endpoint, prefix: str) -> None:
         if not self.changed:
@@ -137,7 +153,7 @@ class TrackedSystem(ExistingSystem):
                 await session.delete(key)
         except AttributeError:
             if self._vocabulary == "kv":
-                raise HostError("the client has no method delete") from None
+                raise HostError("the client has no delete method") from None
         finally:
             await session.close()
 
@@ -162,7 +178,7 @@ class _Tracked:
 
 
 class _Transactions(WholeTransactions):
-    system = "a system given by --endpoints"
+    system = "a system given with --endpoints"
 
     def __init__(self, session: Any, prefix: str, changed: set[str]) -> None:
         super().__init__(prefix, changed)

@@ -1,6 +1,7 @@
-"""The addresses of existing servers, given by ``--endpoints``.
+"""Parses the addresses of existing servers, which are given with ``--endpoints``.
 
-A run stores its addresses, so none may contain a password.  Passwords come from the environment.
+Addresses are saved with the run, so they must not contain a password. Passwords are read from the
+environment.
 """
 
 from __future__ import annotations
@@ -23,16 +24,17 @@ _SECRETS: Final = ("password", "passwd", "pwd", "secret", "token")
 _SECRET: Final = re.compile(
     rf"(?:[\w+.-]+://)?+[^?]*:[^?]*@|.*({'|'.join(_SECRETS)})\s*=", re.IGNORECASE
 )
-"""``scheme://user:password@host``, also without the scheme or unescaped, and such an option."""
+"""Matches ``[scheme://]user:password@host``, even if unescaped, and options such as ``token=``."""
 
 
 class Endpoint(msgspec.Struct, frozen=True, kw_only=True):
-    """One server.
+    """The address of one server.
 
     Attributes:
-        url: as the user wrote it; the rest is empty if only the user's client understands it.
-        path: what follows the address, without its first slash.
-        options: of the query.
+        url: the address as the user wrote it. The other fields are empty if only the user's client
+            can parse it.
+        path: the path of the URL, without its leading slash.
+        options: the query parameters.
     """
 
     url: str
@@ -45,7 +47,7 @@ class Endpoint(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def address(self) -> str:
-        """The host and port for messages, or the URL if only the user's client understands it."""
+        """The host and port for use in messages, or the whole URL if it was not parsed."""
         if not self.host:
             return self.url
         host = f"[{self.host}]" if ":" in self.host else self.host
@@ -58,10 +60,10 @@ def has_endpoints(spec: TestSpec) -> bool:
 
 
 def addresses_in(value: object) -> tuple[str, ...]:
-    """The addresses in the value of ``--endpoints``, each once.
+    """Split the value of ``--endpoints`` into addresses, and remove duplicates.
 
-    Commas separate addresses, and also the hosts of one URL.  So after a URL only another URL begins a
-    new address.
+    Commas separate addresses, but they also separate the hosts within one URL. After a URL, a new
+    address therefore starts only at the next URL.
 
     >>> addresses_in("postgresql://a:1,b:2/db, postgresql://c/db")
     ('postgresql://a:1,b:2/db', 'postgresql://c/db')
@@ -80,12 +82,12 @@ def addresses_in(value: object) -> tuple[str, ...]:
 def addresses_of(
     spec: TestSpec,
     noun: str = "an address",
-    remedy: str = "let the client take it from the environment",
+    remedy: str = "let the client read it from the environment",
 ) -> tuple[str, ...]:
-    """The addresses of ``--endpoints``, none of which contains a password.
+    """Return the addresses of ``--endpoints``.
 
     Raises:
-        RequestError: one does.
+        RequestError: an address contains a password.
     """
     addresses = addresses_in(RunOptions.of(spec).endpoints or "")
     if any(map(_SECRET.match, addresses)):
@@ -94,20 +96,20 @@ def addresses_of(
 
 
 def password_error(noun: str, remedy: str) -> RequestError:
-    """The refusal of an address, which it does not show: any part may be the password."""
+    """Return the error for an address with a password. It omits the address to avoid a leak."""
     return RequestError(
-        f"--endpoints: {noun} holds a password, which would be stored with the run; leave it out, "
-        f"and {remedy}"
+        f"{noun} in --endpoints contains a password, which would be saved with the run. "
+        f"Remove the password, and {remedy}."
     )
 
 
 def endpoints_of(spec: TestSpec, schemes: Mapping[str, int]) -> tuple[Endpoint, ...]:
-    """The servers of ``--endpoints``; none if the test starts its own.
+    """Return the servers of ``--endpoints``, or nothing if the test starts its own servers.
 
-    ``schemes`` has the URL schemes of the system, each with its default port.
+    ``schemes`` maps each URL scheme of the system to its default port.
 
     Raises:
-        RequestError: an address is not such a URL, or contains a password.
+        RequestError: an address is not a URL with one of these schemes, or contains a password.
     """
     urls = addresses_in(RunOptions.of(spec).endpoints or "")
     return tuple(_parse_url(url, schemes) for url in urls)
@@ -123,12 +125,12 @@ def _parse_url(url: str, schemes: Mapping[str, int]) -> Endpoint:
         example = next(iter(schemes))
         others = "".join(f" or {scheme}://" for scheme in list(schemes)[1:])
         raise RequestError(
-            f"--endpoints: write each server as {example}://USER@HOST:{schemes[example]}"
-            f"{others and f' ({others[4:]}...)'}, joined by commas"
+            "invalid address in --endpoints: expected comma-separated URLs of the form "
+            f"{example}://USER@HOST:{schemes[example]}{others and f' (or {others[4:]}...)'}"
         )
     options = dict(parse_qsl(parts.query, keep_blank_values=True))
     if parts.password is not None or any(name.lower() in _SECRETS for name in options):
-        raise password_error("a URL", "give it by the environment")
+        raise password_error("a URL", "set it in the environment")
     return Endpoint(
         url=url,
         scheme=parts.scheme,
@@ -141,12 +143,14 @@ def _parse_url(url: str, schemes: Mapping[str, int]) -> Endpoint:
 
 
 def secret_of(*names: str) -> str:
-    """The first of these environment variables that is set; empty if none is."""
+    """Return the value of the first of these environment variables that is set, or ""."""
     return next((os.environ[name] for name in names if os.environ.get(name)), "")
 
 
 def tls_of(endpoint: Endpoint) -> ssl.SSLContext:
-    """TLS by the options ``cafile``, ``certfile`` and ``keyfile``; without them the system's own.
+    """Return a TLS context for the URL options ``cafile``, ``certfile`` and ``keyfile``.
+
+    Without ``cafile``, the context trusts the operating system's certificates.
 
     Raises:
         RequestError: a file is missing, or contains no certificate or key.
@@ -158,6 +162,8 @@ def tls_of(endpoint: Endpoint) -> ssl.SSLContext:
             context.load_cert_chain(certfile, endpoint.options.get("keyfile"))
     except (OSError, ssl.SSLError) as error:
         files = ", ".join(file for file in (cafile, certfile) if file)
-        reason = error.strerror or "no certificate and key in PEM"
-        raise RequestError(f"--endpoints {endpoint.address}: {files}: {reason}") from error
+        reason = error.strerror or "expected a certificate and key in PEM format"
+        raise RequestError(
+            f"cannot load the TLS files for --endpoints {endpoint.address}: {files}: {reason}"
+        ) from error
     return context

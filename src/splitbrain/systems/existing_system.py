@@ -1,6 +1,6 @@
-"""What the bundled databases share, and existing systems that are given by ``--endpoints``.
+"""Code shared by the bundled databases, and support for existing clusters (``--endpoints``).
 
-A system that supports endpoints has the attribute ``takes_endpoints = True``.
+A system that supports ``--endpoints`` sets ``takes_endpoints = True``.
 """
 
 from __future__ import annotations
@@ -32,7 +32,9 @@ _TIMEOUT_S: Final = 5.0
 
 class FailoverOptions(Options, owner="postgres, redis"):
     failover_after_s: float = option(
-        2.0, "Seconds without a primary before another server is promoted.", between=(0.5, 60)
+        2.0,
+        "Seconds that the primary must be unreachable before another server is promoted.",
+        between=(0.5, 60),
     )
 
 
@@ -40,39 +42,40 @@ class ReplicationOptions(Options, owner="mysql, postgres"):
     replication: Literal["synchronous", "asynchronous", "semi-synchronous", "galera"] | None = (
         option(
             None,
-            "How commits are replicated between several nodes. PostgreSQL supports synchronous (its "
-            "default) and asynchronous. MariaDB supports asynchronous (its default), semi-synchronous "
-            "and galera.",
+            "How commits are replicated to other nodes. PostgreSQL supports synchronous "
+            "(the default) and asynchronous. MariaDB supports asynchronous (the default), "
+            "semi-synchronous and galera.",
         )
     )
 
 
 def refuse_faults(spec: TestSpec) -> None:
-    """Refuse faults, which need control over the nodes, and substrates other than ``local``.
+    """Reject faults, which require control of the nodes, and substrates other than ``local``.
 
     Raises:
-        RequestError: the clients would not run on this machine.
-        Unsupported: faults.
+        RequestError: the substrate is not ``local``.
+        Unsupported: the test requests faults.
     """
     if spec.substrate != "local":
         raise RequestError(
-            "--endpoints goes with --on local, because the clients run on this machine; not "
-            f"--on {spec.substrate}"
+            f"--endpoints cannot be combined with --on {spec.substrate}, because the clients "
+            "run on this machine. Use --on local."
         )
     if faults := fault_names(spec):
         raise Unsupported(
-            f"fault {faults[0]!r}: splitbrain has no hold on the processes of a system given "
-            "by --endpoints; cause faults yourself while the test runs, with --nemesis none"
+            f"cannot inject the fault {faults[0]!r}, because splitbrain does not control "
+            "servers given with --endpoints. Use --nemesis none, and cause faults yourself "
+            "while the test runs."
         )
 
 
 class DatabaseSystem(ProgramSystem):
-    """A database that the test starts, or that runs already: ``--endpoints``."""
+    """A database that the test either starts or reaches through ``--endpoints``."""
 
     takes_endpoints = True
     vocabularies = frozenset({"kv", "txn"})
     timestamps = False
-    client: Any = None  # what ``start`` returns opens the sessions
+    client: Any = None  # the object that ``start`` returns opens the sessions
 
     def default_op_timeout_s(self, spec: TestSpec) -> float:
         return _TIMEOUT_S if has_endpoints(spec) else super().default_op_timeout_s(spec)
@@ -83,12 +86,13 @@ def reject_value(name: str, value: str | None, system: str, supported: Sequence[
     if value is not None and value not in supported:
         *others, last = supported
         raise RequestError(
-            f"option {name}={value}: {system} has {', '.join(others)} and {last}"
+            f"invalid value {value} for option {name}: {system} supports {', '.join(others)} "
+            f"and {last}"
         )
 
 
 def reject_read_from(spec: TestSpec, system: str) -> None:
-    """Raise RequestError unless reads go to the leader, or to the client's own node."""
+    """Raise RequestError unless the option ``read-from`` is ``leader`` or ``eventual``."""
     reject_value("read-from", ConsistencyOptions.of(spec).read_from, system, READ_FROM)
 
 
@@ -98,20 +102,22 @@ def reads_own_node(spec: TestSpec) -> bool:
 
 
 def may_have_failed(spec: TestSpec, *faults: str) -> bool:
-    """Whether a server may have had one of these faults.  On existing servers any fault is possible."""
+    """Whether any of these faults may have occurred, which is always true for existing servers."""
     return has_endpoints(spec) or not {*faults}.isdisjoint(fault_names(spec))
 
 
 class ExistingSystem:
-    """Servers that keep running after the test, whose keys begin with a prefix of their own.
+    """An existing cluster, in which every key of the run has a unique prefix.
 
-    See ``contracts.system.RunningSystem``; derive from it to offer more than ``kv``.
+    Implements ``contracts.system.RunningSystem``. Subclass it to offer vocabularies other than
+    ``kv``.
 
     Args:
-        spec: the test; its nodes are spread over the servers.
+        spec: the test. Its nodes are assigned to the servers round-robin.
         endpoints: the servers of one database.
-        connect: opens a session of ``kv`` with one of them; HostError where a login is refused.
-        clear: removes all keys with that prefix, at the end.
+        connect: opens a ``kv`` session with a server, and raises HostError if the login is
+            rejected.
+        clear: deletes all keys with the given prefix at the end of the test.
     """
 
     def __init__(
@@ -127,14 +133,14 @@ class ExistingSystem:
         self._clear = clear
 
     def _servers(self) -> list[Endpoint]:
-        """The endpoints without repetitions."""
+        """Return the endpoints without duplicates."""
         return list({endpoint.url: endpoint for endpoint in self.endpoints.values()}.values())
 
     async def ready(self) -> None:
-        """Read a key at every server.
+        """Read a key from every server.
 
         Raises:
-            HostError: a server does not answer, or refuses the login.
+            HostError: a server does not respond, or rejects the login.
         """
         for endpoint in self._servers():
             try:
@@ -142,36 +148,38 @@ class ExistingSystem:
                     await session.get(f"{self.prefix}ready")
             except (Definite, Undetermined, OSError) as error:
                 raise HostError(
-                    f"{endpoint.address} does not serve: {error}; is the server running, and is the "
-                    "address right?"
+                    f"cannot use the server at {endpoint.address}: {error}. Check that the "
+                    "server is running and that the address is correct."
                 ) from error
 
     async def kv(self, node: str) -> Any:
         return Prefixed(await self._connect(self.endpoints[node]), self.prefix)
 
     async def primaries(self) -> Sequence[str]:
-        """Unknown; there are no faults that target the leader."""
+        """Return no nodes. The leader is unknown, and no fault needs it."""
         return []
 
     async def admin(self, action: str, arguments: Mapping[str, Any]) -> Mapping[str, Any]:
-        """Nothing: there are no such actions."""
-        raise HarnessError(f"a system given by --endpoints has no action {action!r}")
+        """Raise HarnessError, because an existing cluster has no admin actions."""
+        raise HarnessError(
+            f"the admin action {action!r} is not available for a system given with --endpoints"
+        )
 
     async def probes(self) -> Mapping[str, int]:
-        """There are no seeded bugs."""
+        """Return no counters, because the system has no seeded bugs."""
         return {}
 
     async def stop(self) -> None:
-        """Remove the test's keys.
+        """Delete the test's keys.
 
         Raises:
-            HostError: they could not be removed.
+            HostError: the keys could not be deleted.
         """
         first = next(iter(self.endpoints.values()))
         try:
             await self._clear(first, self.prefix)
         except (Definite, Undetermined, CannotError, OSError) as error:
             raise HostError(
-                f"{first.address}: the test could not delete its keys, which begin with "
-                f"{self.prefix}; delete them yourself: {error}"
+                f"could not delete the test's keys from {first.address}: {error}. Delete the "
+                f"keys that begin with {self.prefix} yourself."
             ) from error

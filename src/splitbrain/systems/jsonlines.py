@@ -1,12 +1,12 @@
-"""Messages of programs that speak lines of JSON, as Maelstrom's nodes do, and their error codes.
+"""Messages and error codes of the JSON-lines protocol of Maelstrom nodes and client programs.
 
-Each line is a message, a request or a reply::
+Each line is one message, which is either a request or a reply::
 
     {"src": "c1", "dest": "n1", "body": {"type": "read", "msg_id": 7, "key": "x"}}
     {"src": "n1", "dest": "c1", "body": {"type": "read_ok", "in_reply_to": 7, "value": 3}}
     {"src": "n1", "dest": "c1", "body": {"type": "error", "in_reply_to": 7, "code": 11}}
 
-Other modules transport them, over pipes or through a network that can be cut.
+Other modules transport the messages, over pipes or over a network that can be partitioned.
 """
 
 from __future__ import annotations
@@ -33,14 +33,14 @@ _DEFINITE: Final[Mapping[int, str]] = {
     22: "cas-mismatch",
     30: "write-conflict",
 }
-"""Codes after which the operation has certainly failed, with those of the history."""
+"""Protocol error codes that mean a definite failure, mapped to the codes used in histories."""
 
 _UNDETERMINED: Final[Mapping[int, str]] = {0: "timeout", 13: "crash"}
-"""Codes after which the outcome is unknown, as after every other code."""
+"""Protocol error codes that mean an unknown outcome. Unlisted codes are treated the same way."""
 
 
 class NotAMessage(ValueError):
-    """A line that is not a message; the text shows it and says why."""
+    """Raised for a line that is not a valid message. The text quotes the line and gives the reason."""
 
 
 class Message(msgspec.Struct, frozen=True, kw_only=True):
@@ -50,17 +50,17 @@ class Message(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def type(self) -> str:
-        """The type of the body: ``read``, ``read_ok``, ``error``."""
+        """The type of the body, such as ``read``, ``read_ok`` or ``error``."""
         return str(self.body["type"])
 
     @property
     def answers(self) -> int | None:
-        """The ``msg_id`` of the message that this one replies to; None if it is no reply."""
+        """The ``msg_id`` that this message replies to, or None if it is not a reply."""
         return self.body.get("in_reply_to")
 
 
 def encode(message: Message) -> bytes:
-    r"""The message as a line.
+    r"""Encode a message as a line.
 
     >>> encode(Message(src="c1", dest="n1", body={"type": "read", "msg_id": 7, "key": "x"}))
     b'{"src":"c1","dest":"n1","body":{"type":"read","msg_id":7,"key":"x"}}\n'
@@ -69,19 +69,19 @@ def encode(message: Message) -> bytes:
 
 
 def decode(line: bytes) -> Message:
-    """The message of a line.
+    """Decode a line as a message.
 
     >>> decode(b'{"src": "n1", "dest": "c1", "body": {"type": "read_ok", "in_reply_to": 7}}').answers
     7
 
     Raises:
-        NotAMessage: it is not a message.
-        ReplyTooDeep: a value in it is nested too deeply.
+        NotAMessage: the line is not a valid message.
+        ReplyTooDeep: a value in the message is nested too deeply.
     """
     try:
         message = decode_json(line, Message)
     except NestedTooDeeply as error:
-        raise ReplyTooDeep(f"the program's reply is rejected: {error}") from None
+        raise ReplyTooDeep(f"invalid reply from the program: {error}") from None
     except msgspec.DecodeError as error:
         raise _refusal(line, str(error)) from None
     if not isinstance(message.body.get("type"), str):
@@ -89,14 +89,14 @@ def decode(line: bytes) -> Message:
     for name in ("msg_id", "in_reply_to"):
         number = message.body.get(name)
         if number is not None and type(number) is not int:
-            raise _refusal(line, f'"{name}" is no whole number')
+            raise _refusal(line, f'"{name}" is not an integer')
     return message
 
 
 def _refusal(line: bytes, problem: str) -> NotAMessage:
     text = " ".join(line.decode(errors="replace").split())
     excerpt = text if len(text) <= _EXCERPT_MAX else f"{text[:_EXCERPT_MAX]}..."
-    return NotAMessage(f"{excerpt!r} is no message: {problem}")
+    return NotAMessage(f"{excerpt!r} is not a valid message: {problem}")
 
 
 def error_of(body: Mapping[str, Any]) -> Definite | Undetermined:
@@ -118,19 +118,19 @@ def error_of(body: Mapping[str, Any]) -> Definite | Undetermined:
 
 
 Ask = Callable[[Mapping[str, Any]], Awaitable[Mapping[str, Any]]]
-"""Adds a ``msg_id`` to a body, sends it, and returns the body of the reply, also if that is an error.
+"""Adds a ``msg_id`` to a body, sends it, and returns the body of the reply, even an error reply.
 
-It raises ``Undetermined`` if there is no reply, and ``Definite`` if the request was not sent.
+Raises ``Undetermined`` if no reply arrives, and ``Definite`` if the request was not sent.
 """
 
 
 class KvByMessages:
-    """The vocabulary ``kv`` by the messages of Maelstrom's ``lin-kv``, and a further one, ``delete``.
+    """Implements the ``kv`` vocabulary with Maelstrom's ``lin-kv`` messages, plus ``delete``.
 
-    Each key is sent with ``prefix`` before it.
+    ``prefix`` is prepended to every key.
 
-    Error 20 means that a key is absent.  A ``cas`` from null with ``create_if_not_exists`` writes a
-    key only if it is absent, as for the service lin-kv.
+    Error 20 means that a key is absent. As in the lin-kv service, a ``cas`` from null with
+    ``create_if_not_exists`` writes a key only if it is absent.
     """
 
     def __init__(self, ask: Ask, prefix: str = "") -> None:
@@ -170,11 +170,11 @@ def _is_absent(answer: Mapping[str, Any]) -> bool:
 
 
 def confirmed(request_type: str, answer: Mapping[str, Any], *fields: str) -> Mapping[str, Any]:
-    """The reply, if it is a success with these fields.
+    """Return the reply after checking that it reports success and has the given fields.
 
     Raises:
         Definite, Undetermined: the reply is an error.
-        HarnessError: the reply breaks the protocol.
+        HarnessError: the reply violates the protocol.
     """
     if answer["type"] == "error":
         raise error_of(answer)
@@ -183,7 +183,7 @@ def confirmed(request_type: str, answer: Mapping[str, Any], *fields: str) -> Map
         reply = msgspec.json.encode(answer).decode()[:_EXCERPT_MAX]
         needed = "".join(f" with {name!r}" for name in fields)
         raise HarnessError(
-            f"{request_type} was answered by {reply}; it needs {request_type}_ok{needed}"
+            f"invalid reply to {request_type}: expected {request_type}_ok{needed}, got {reply}"
         )
     return answer
 
@@ -191,11 +191,11 @@ def confirmed(request_type: str, answer: Mapping[str, Any], *fields: str) -> Map
 def completed(
     operations: Sequence[Sequence[Any]], answer: Mapping[str, Any]
 ) -> list[list[Any]]:
-    """The operations of a transaction, completed by the reply to ``txn``.
+    """Return the operations of a transaction, with the results from the reply to ``txn``.
 
     Raises:
         Definite, Undetermined: the reply is an error.
-        HarnessError: the reply breaks the protocol, or is for another transaction.
+        HarnessError: the reply violates the protocol, or describes a different transaction.
     """
     results = confirmed("txn", answer, "txn")["txn"]
     same_length = isinstance(results, list) and len(results) == len(operations)
@@ -204,6 +204,7 @@ def completed(
         for result, operation in zip(results, operations, strict=True)
     ):
         raise HarnessError(
-            f"the transaction {operations} was answered by another one: {results}"
+            f"the reply to the transaction {operations} contains different operations: "
+            f"{results}"
         )
     return list(results)

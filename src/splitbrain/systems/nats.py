@@ -1,4 +1,4 @@
-"""NATS JetStream: queues on servers that the test starts, and the client nats-py."""
+"""Tests NATS JetStream as a queue, using the nats-py driver."""
 
 from __future__ import annotations
 
@@ -24,22 +24,22 @@ from splitbrain.systems.program import ON_THIS_MACHINE, ProgramSystem, outcome
 from splitbrain.systems.sessions import decoded, encoded
 
 _SYNC_INTERVAL_SINCE: Final = (2, 10)
-_ACK_WAIT_S: Final = 2.0  # after this an element that was not acknowledged is delivered again
-# Failed operations report the reason.
+_ACK_WAIT_S: Final = 2.0  # an unacknowledged element is redelivered after this time
+# Silence the driver's log, because failed operations already record the reason.
 logging.getLogger("nats").addHandler(logging.NullHandler())
 
 
 class NatsOptions(Options, owner="nats"):
-    storage: Literal["file", "memory"] = option("file", "Where NATS keeps its streams.")
+    storage: Literal["file", "memory"] = option("file", "Where NATS stores its streams.")
     sync_interval: str | None = option(
         None,
-        "When NATS syncs acknowledged messages: always, or at an interval such as 10s. The server's "
-        "default is 2m. This option requires NATS 2.10.",
+        "When NATS syncs acknowledged messages to disk: always, or at an interval such as "
+        "10s. The server's default is 2m. Requires NATS 2.10 or later.",
     )
 
 
 class Session:
-    """See ``contracts.workload.Queues``: a queue is a subject of one stream, with a pull consumer."""
+    """Implements ``contracts.workload.Queues``. Each queue is a subject with a pull consumer."""
 
     def __init__(self, address: str, timeout_s: float, **stream: Any) -> None:
         self._address, self._timeout_s, self._stream = address, timeout_s, stream
@@ -54,8 +54,8 @@ class Session:
     async def dequeue(self, queue: str) -> Any:
         await self._prepare(queue)
         subject, request = f"$JS.API.CONSUMER.MSG.NEXT.queues.{queue}", b'{"no_wait": true}'
-        with outcome(Definite):  # a late message is not acknowledged, so it is delivered again
-            # In the old style, because a message keeps the subject under which it was published.
+        with outcome(Definite):  # a late message is never acknowledged, so it is redelivered
+            # Use an old-style request, because a message keeps its original subject.
             message = await self._nats.request(
                 subject, request, self._timeout_s, old_style=True
             )
@@ -66,14 +66,15 @@ class Session:
             await message.ack_sync(self._timeout_s)
         if element is None:
             self._saw_marker = True
-            raise Definite("empty", "but for a mark")
+            raise Definite("empty", "the message was a drain marker")
         return element
 
     async def drain(self, queue: str) -> list[Any]:
-        """All messages up to a marker that is published first, and all that were not acknowledged.
+        """Publish a marker, then take every message before it and every unacknowledged message.
 
-        A server that lost messages with its power may never deliver the marker: its consumer has passed
-        the number that the marker got.  So after a while without any message the queue is empty.
+        A server that lost messages in a power loss may never deliver the marker, because its
+        consumer is already past the marker's sequence number. The queue therefore also counts as
+        empty after a period without pending messages.
         """
         elements: list[Any] = []
         pending_count, self._saw_marker, start_s = 1, False, time.monotonic()
@@ -81,7 +82,8 @@ class Session:
         try:
             await self.enqueue(queue, None)
             while pending_count or not self._saw_marker:
-                if time.monotonic() > deadline_s:  # a timeout could cut off an acknowledgement
+                # Cancelling could interrupt an acknowledgement
+                if time.monotonic() > deadline_s:
                     raise TimeoutError
                 with contextlib.suppress(Definite):
                     elements.append(await self.dequeue(queue))
@@ -91,22 +93,23 @@ class Session:
                     last_pending_s = time.monotonic()
                 elif time.monotonic() > last_pending_s + self._timeout_s:
                     break
-        except Exception as error:  # noqa: BLE001 - whatever failed, these were taken out
+        except Exception as error:  # noqa: BLE001  # report the dequeued elements after any error
             elements += getattr(error, "elements", ())
             raise Taken("unfinished", elements, repr(error)) from None
         return elements
 
     async def _prepare(self, queue: str) -> None:
-        """Connect, if the connection was lost, and declare the queue.
+        """Reconnect if necessary, and declare the queue.
 
-        Without this limit the driver waits for ever if the server is killed during the login.
+        The timeout is needed because the driver waits forever if the server is killed during login.
         """
         with outcome(Definite):
             async with asyncio.timeout(self._timeout_s):
                 if self._nats is None or not self._nats.is_connected:
                     self._nats = await _connect(self._address)
                     self._js = self._nats.jetstream(timeout=self._timeout_s)
-                    self._declared.clear()  # a stream in memory is lost when its servers restart
+                    # An in-memory stream is lost when its servers restart
+                    self._declared.clear()
                 if queue in self._declared:
                     return
                 await self._js.add_stream(name="queues", subjects=["queues.*"], **self._stream)
@@ -120,14 +123,14 @@ class Session:
 
 
 async def _connect(address: str) -> Any:
-    """A connection that does not reconnect, after which it would send old requests."""
+    """Connect with reconnection disabled, because the driver would resend old requests."""
     import nats
 
     return await nats.connect(f"nats://{address}", allow_reconnect=False)
 
 
 def _version(program: str) -> tuple[int, ...]:
-    """The version that the program prints, such as ``nats-server: v2.10.1``."""
+    """Parse the version that the program prints, such as ``nats-server: v2.10.1``."""
     version = subprocess.run(
         [program, "--version"], capture_output=True, text=True, check=False
     )
@@ -135,7 +138,7 @@ def _version(program: str) -> tuple[int, ...]:
 
 
 class Nats(ProgramSystem):
-    """NATS JetStream: servers that the test starts."""
+    """A NATS JetStream cluster that splitbrain starts."""
 
     name, client, vocabularies, election_s = "nats", Session, frozenset({"queue"}), 2.0
     ports, same_addresses, data_files = ("routes",), True, ("**/*.blk",)
@@ -146,12 +149,12 @@ class Nats(ProgramSystem):
         return "at-least-once"
 
     def withstands(self, spec: TestSpec) -> Mapping[Fault, Limit]:
-        """A loss of power, too, if messages are synced before they are acknowledged."""
+        """Return the tolerated faults, which include power loss with ``sync-interval=always``."""
         synced = NatsOptions.of(spec).sync_interval == "always"
         return {**self.fault_model, Fault.POWER: Limit()} if synced else self.fault_model
 
     def refuse_missing(self, spec: TestSpec) -> None:
-        """Refuse (NotInstalled) also a server that is too old for ``sync-interval``."""
+        """Also raise NotInstalled if the server is too old for ``sync-interval``."""
         super().refuse_missing(spec)
         program = find_program("nats-server")
         has_interval = NatsOptions.of(spec).sync_interval is not None
@@ -159,8 +162,9 @@ class Nats(ProgramSystem):
             version = _version(program)
             if version < _SYNC_INTERVAL_SINCE:
                 raise NotInstalled(
-                    "option sync-interval needs NATS 2.10 or newer, and this machine has "
-                    f"{'.'.join(map(str, version))}: put a newer nats-server first on the PATH"
+                    "option sync-interval requires NATS 2.10 or later, but this machine has "
+                    f"{'.'.join(map(str, version))}. Put a newer nats-server first on the "
+                    "PATH."
                 )
 
     def open_client(self, spec: TestSpec, address: str) -> Session:
@@ -172,7 +176,9 @@ class Nats(ProgramSystem):
     ) -> str:
         options = NatsOptions.of(spec)
         if options.storage == "memory":
-            return "storage=memory: messages are lost when most replicas restart"
+            return (
+                "with storage=memory, messages are lost when a majority of the replicas restart"
+            )
         interval = options.sync_interval or "2m"
         if interval != "always" and may_have_failed(spec, "power"):
             return f"acknowledged messages are synced only every {interval} (sync-interval)"
@@ -196,7 +202,7 @@ class Nats(ProgramSystem):
         return True
 
     async def server_version(self, address: str) -> str:
-        """The version in the INFO message with which a server greets each connection."""
+        """Return the version from the INFO message that the server sends on each connection."""
         reader, writer = await asyncio.open_connection(*split_address(address))
         try:
             version = re.search(rb'"version":"([^"]+)"', await reader.readline())

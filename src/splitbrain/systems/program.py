@@ -1,45 +1,4 @@
-"""A system of your own in a few lines: a program on each node, and its client.
-
-::
-
-    class Store(ProgramSystem):
-        name = "my-store"
-        client = MyClient                   # MyClient("127.0.0.1:4001", 2.0).get("key")
-
-        def program(self, spec, node, links):
-            peers = ",".join(f"{name}={address}" for name, address in links.items())
-            argv = ("my-store", "--listen", node.address, "--data", node.data_dir, "--peers", peers)
-            return Program(name="my-store", argv=argv)
-
-    SYSTEMS = {"my-store": Store}
-
-The program does not have to know splitbrain.  Two things matter:
-
-- It keeps its data below ``node.data_dir``, which survives a kill.
-- It connects to other nodes by the addresses in ``links``.  These differ from node to node, because
-  each leads over a link that can be cut.  A program that connects to ``node.address`` of another node
-  is not partitioned; the proof of the fault fails, and the verdict is unknown.  If members must know
-  each other by fixed addresses, set ``same_addresses = True``: then partitions need a substrate whose
-  nodes have addresses of their own.
-
-A client is one session of one worker with one node.  Its methods are those of the vocabulary, which
-``contracts.workload`` describes: ``get``, ``put`` and others of ``kv``; ``enqueue``, ``dequeue`` and
-``drain`` of ``queue``.  A class with ``vocabularies = frozenset({"kv", "queue"})`` opens both: its
-``client`` has the methods of both, or is a mapping, ``{"kv": Shelf, "queue": Belt}``.
-
-They raise ``Definite`` if the operation has certainly failed, and ``Undetermined``, or anything
-else, if its outcome is unknown.  The life cycle of a client follows from that:
-
-- It is made before its worker's first operation.  While ``__init__`` raises, operations fail.
-- It is kept after a success and after a ``Definite``, so it has to reconnect by itself.
-- After anything else, and after an operation that exceeded the harness's own limit, ``close`` is
-  called, if there is one, and the next operation gets a new client.
-- ``close`` is called at the end of the test.  Its errors are ignored, and it may take 5 s.
-
-It may be *blocking*: then it has a thread of its own, in which it is made, called and closed.  If its
-methods are ``async def``, it is made in a thread as well, but called on the event loop: so it connects
-when it is first called.
-"""
+"""``ProgramSystem``, the base class of plugins that start one program on each node."""
 
 from __future__ import annotations
 
@@ -80,11 +39,11 @@ T = TypeVar("T")
 
 _POLL_S: Final = 0.05
 _LEADER_TIMEOUT_S: Final = 1.0
-"""A node that takes longer to answer whether it leads counts as a follower."""
+"""A node counts as a follower if ``leads`` takes longer than this."""
 _MAIN_METHODS: Final = ("get", "whole", *(names[0] for names in METHODS.values() if names))
-"""Every client has one of these methods; if that is a plain function, the client blocks."""
+"""Every client has one of these methods. The client is asynchronous if that method is."""
 ON_THIS_MACHINE: Final = ("local", "netns")
-"""Substrates whose nodes run the programs of this machine."""
+"""Substrates whose nodes run the programs installed on this machine."""
 _TOLERATED_FAULTS: Final = (
     Fault.PARTITION,
     Fault.ONE_WAY,
@@ -102,15 +61,79 @@ _TOLERATED_FAULTS: Final = (
 
 
 class ProgramSystem(System):
-    """A system whose nodes each run one program; derive yours from it.
+    """Base class for a system that splitbrain starts by running one program on each node.
 
-    Its other attributes, such as ``name`` and ``election_s``, are those of ``contracts.system.System``.
+    A subclass needs a name, a client and the method ``program``::
+
+        class Store(ProgramSystem):
+            name = "my-store"
+            client = MyClient  # used as MyClient("127.0.0.1:4001", 2.0).get("key")
+
+            def program(self, spec, node, links):
+                peers = ",".join(f"{name}={address}" for name, address in links.items())
+                argv = ("my-store", "--listen", node.address, "--data", node.data_dir)
+                return Program(name="my-store", argv=(*argv, "--peers", peers))
+
+        SYSTEMS = {"my-store": Store}
+
+    Run it with ``splitbrain run register --load store.py --system my-store``.
+
+    **The program** needs no knowledge of splitbrain, but it must follow two rules:
+
+    - It stores its data under ``node.data_dir``, which survives a kill.
+    - It connects to other nodes at the addresses in ``links``. These differ from node to node,
+      because each leads through a link that splitbrain can cut. If the program connects to another
+      node's ``node.address`` instead, partitions have no effect and the verdict is unknown. If your
+      system cannot work this way, set ``same_addresses``.
+
+    **The client** is one worker's connection to one node. It needs the methods that the workload
+    calls. Keys are strings, and values are JSON-serializable.
+
+    - The ``kv`` vocabulary has ``get(key)``, ``put(key, value)``, ``delete(key)`` and ``cas(key,
+      old, new)``. ``get`` returns None for an absent key. ``cas`` raises
+      ``Definite("cas-mismatch")`` if the value is not ``old``.
+    - The ``queue`` vocabulary has ``enqueue(queue, element)``, ``dequeue(queue)`` and
+      ``drain(queue)``. ``dequeue`` raises ``Definite("empty")`` if there is no element. ``drain``
+      removes and returns all remaining elements.
+    - For the ``txn`` and ``lock`` vocabularies, see ``Transactions`` and ``Locks`` in
+      ``splitbrain.contracts.workload``.
+
+    A client method raises ``Definite`` if the operation certainly had no effect. ``Undetermined``,
+    or any other exception, means that the outcome is unknown. Disable your driver's automatic
+    retries, because a retried write can take effect twice.
+
+    A client has this life cycle:
+
+    - It is created before its worker's first operation. If ``__init__`` raises an exception, the
+      operation fails.
+    - It is reused after a success and after ``Definite``, so it must reconnect by itself.
+    - After any other exception, or an operation that exceeds the harness's time limit, it is
+      closed. The next operation gets a new client.
+    - It is closed at the end of the test. The ``close`` method is optional. It may take up to 5 s,
+      and its errors are ignored.
+
+    A client with ordinary methods may block, because it is created, called and closed in its own
+    thread. A client with ``async def`` methods is also created in a thread, but is called on the
+    event loop, so it should connect on first use.
 
     Attributes:
-        client: makes a session: (address, seconds for one operation) -> session; or, for each
-            vocabulary, what makes one.
-        same_addresses: its members must know each other by addresses that are the same for all.
-        drivers: the Python packages that ``client`` imports, each with what ``pip install`` needs.
+        name: the name to pass to ``--system``.
+        client: a class or function that is called as ``client(address, timeout_s)`` and returns a
+            client. ``timeout_s`` is the timeout for one operation. To use a separate class for each
+            vocabulary, give a mapping such as ``{"kv": KvClient, "queue": QueueClient}``.
+        vocabularies: the sets of operations that the client supports, such as ``frozenset({"kv",
+            "queue"})``. The default is ``kv`` only.
+        election_s: roughly how many seconds the system needs to recover from the loss of a node.
+            Fault durations and the default operation timeout scale with it.
+        ports: names of additional ports for each node. ``node.ports[name]`` is the address to
+            listen on, and ``links.at(name)`` has the addresses of the peers.
+        needs: maps each required program to the Debian package that provides it.
+        same_addresses: set this if all members must use the same address for a given peer.
+            Partitions then require a substrate in which each node has its own IP address
+            (``netns``, ``docker`` or ``ssh``).
+        drivers: maps each Python package that the client imports to its ``pip install`` argument.
+
+    ``System`` describes the remaining attributes.
     """
 
     client: Callable[[str, float], Any] | Mapping[str, Callable[[str, float], Any]]
@@ -121,22 +144,31 @@ class ProgramSystem(System):
     asked_who_leads = True
 
     def program(self, spec: TestSpec, node: Node, links: Links) -> Program:
-        """What ``node`` runs: argv, environment, files.
+        """Return the ``Program`` (command, environment and files) that ``node`` runs.
+
+        Every subclass must implement this method.
 
         Args:
-            spec: the test, with its options.
-            node: where: ``address`` to listen at, ``data_dir``, ``config_dir`` with the files.
-            links: for each other node the address by which this one connects to it; those of a further
-                port are ``links.at("peer")``.
+            spec: the test. ``spec.nodes`` has the names of all nodes, and ``spec.options`` has the
+                values given with ``--option``.
+            node: the node to start. The program must serve clients at ``node.address``
+                (``host:port``) and store its data under ``node.data_dir``. The files of the
+                ``Program`` are written to ``node.config_dir``.
+            links: maps the name of each other node to the address at which this node must connect
+                to it. For a port declared in ``ports``, use ``links.at("peer")``.
         """
-        raise NotImplementedError  # validate has refused such a class
+        raise NotImplementedError  # validate rejects a class that does not override this
 
     def open_client(self, spec: TestSpec, address: str) -> Any:
-        """A session of ``spec.vocabulary``; override it where that depends on the test's options."""
+        """Create a client for ``address``. Override this if the client needs the test's options."""
         return client_factory(type(self), spec.vocabulary)(address, self.op_timeout_s(spec))
 
     async def serves(self, address: str) -> bool:
-        """Whether the node behind ``address`` is ready: by default, whether it accepts a connection."""
+        """Return whether the node at ``address`` is ready for clients.
+
+        The test starts when this is true for every node. By default, a node is ready when it
+        accepts a TCP connection.
+        """
         try:
             _, writer = await asyncio.open_connection(*split_address(address))
         except OSError:
@@ -145,15 +177,22 @@ class ProgramSystem(System):
         return True
 
     async def leads(self, address: str) -> bool:
-        """Whether the node behind ``address`` leads now, for faults that aim at the leader."""
+        """Return whether the node at ``address`` is currently the leader.
+
+        Override this so that faults can target the leader. A node counts as a follower if this
+        method raises ``OSError`` or takes more than one second.
+        """
         return False
 
     async def server_version(self, address: str) -> str:
-        """The name and version of the server at ``address``, such as "MyStore 1.2"; "" if unknown."""
+        """Return the server's name and version, such as "MyStore 1.2", or "" if unknown."""
         return ""
 
     async def primaries(self, spec: TestSpec, testbed: Testbed) -> Sequence[str]:
-        """The nodes that lead now, the latest first: by default those for which ``leads`` is true."""
+        """Return the names of the current leaders, the most recent first.
+
+        By default, these are the nodes for which ``leads`` returns True.
+        """
         if type(self).leads is ProgramSystem.leads:
             return ()
 
@@ -171,20 +210,21 @@ class ProgramSystem(System):
         return 2.0 * self.election_s
 
     def validate(self, spec: TestSpec) -> None:
-        """Refuse a test that the class or this machine cannot run.
+        """Reject a test that this class or this machine cannot run.
 
         Raises:
-            RequestError: the class lacks ``program`` or ``client``.
-            NotInstalled: a program is missing on this machine, where the nodes would run it.
-            Unsupported: a fault needs the help of the program.
+            RequestError: the class does not define ``program`` or ``client``.
+            NotInstalled: a required program or Python package is missing.
+            Unsupported: the system does not support the substrate or a requested fault.
         """
         if type(self).program is ProgramSystem.program or not hasattr(type(self), "client"):
             raise RequestError(
-                f"system {self.name!r} needs a method program(self, spec, node, links) and a class "
-                "attribute client; see docs/own-service.md"
+                f"system {self.name!r} must define the method program(self, spec, node, "
+                "links) and the class attribute client. See "
+                "docs/getting-started/own-service.md."
             )
         if spec.vocabulary == "txn" and client_factory(type(self), "txn") is not None:
-            # The keys of transactions get no prefix, so they could overwrite existing data.
+            # Keys in transactions get no prefix, so they could overwrite existing data.
             refuse_existing_containers(spec, self.name)
         self.refuse_control(spec)
         for package, requirement in self.drivers.items():
@@ -192,36 +232,37 @@ class ProgramSystem(System):
         self.refuse_missing(spec)
 
     def refuse_missing(self, spec: TestSpec) -> None:
-        """Refuse (NotInstalled) a test whose nodes need a program that this machine lacks."""
+        """Raise NotInstalled if the nodes run on this machine and a program in ``needs`` is missing."""
         if spec.substrate in ON_THIS_MACHINE:
             for program, package in self.needs.items():
                 if find_program(program) is None:
                     raise NotInstalled(
-                        f"{self.name} needs {program}, which is not installed here: "
-                        f"apt install {package}, or put its directory on the PATH"
+                        f"{self.name} requires {program}, which is not installed. Run apt "
+                        f"install {package}, or add the program's directory to the PATH."
                     )
 
     def impossible(self, spec: TestSpec) -> Mapping[Fault, str]:
-        """Faults that are impossible for this system on this substrate, each with a remedy."""
+        """Return the faults that this substrate cannot inject, each with advice for the user."""
         if not self.same_addresses or spec.substrate != "local":
             return {}
         return dict.fromkeys(
             BETWEEN_NODES,
-            f"members of {self.name} connect to each other directly, past the proxies of --on "
-            "local; use --on netns (as root), docker or ssh",
+            f"members of {self.name} connect to each other directly, which bypasses the "
+            "proxies of --on local. Use --on netns (as root), docker or ssh",
         )
 
     def refuse_control(self, spec: TestSpec) -> None:
-        """Refuse (Unsupported) simulation, and faults that its program would have to cause itself."""
+        """Raise Unsupported for simulation and for clock faults, which an ordinary program lacks."""
         if spec.substrate == "sim":
             raise Unsupported(
-                f"{self.name} runs programs, which cannot be simulated; choose --on local"
+                f"{self.name} runs as real processes and cannot be simulated. Use --on local."
             )
         for name in fault_names(spec):
             if name.partition("-")[0] == "clock":
                 raise Unsupported(
-                    f"fault {name!r} on {self.name}: it is set through a control socket, which its "
-                    "program does not open; leave it out"
+                    f"the fault {name!r} is not supported for {self.name}, whose program has "
+                    "no control socket for changing its clock. Remove the fault from "
+                    "--nemesis."
                 )
 
     async def start(
@@ -245,20 +286,20 @@ class ProgramSystem(System):
 
 
 def fault_names(spec: TestSpec) -> list[str]:
-    """The faults of a test: those of ``--nemesis``, and the scheduled ones."""
+    """Return the names of a test's faults, from ``--nemesis`` and from the schedule."""
     return [*spec.nemesis, *(fault.f.partition("-")[2] for fault in spec.schedule)]
 
 
 def client_factory(system: type[ProgramSystem], vocabulary: str) -> Any:
-    """The factory of a vocabulary's sessions; None if the class has none."""
+    """Return the system's client factory for a vocabulary, or None if it has none."""
     client = getattr(system, "client", None)
     return client.get(vocabulary) if isinstance(client, Mapping) else client
 
 
 def reject_missing_methods(system: object, workload: Workload) -> None:
-    """Refuse (RequestError) a class of clients without the methods that a workload calls.
+    """Raise RequestError if the client class is missing a method that the workload calls.
 
-    This is known in advance only of classes without a ``__getattr__``.
+    Classes that define ``__getattr__`` cannot be checked in advance.
     """
     if not isinstance(system, ProgramSystem):
         return
@@ -266,9 +307,8 @@ def reject_missing_methods(system: object, workload: Workload) -> None:
     client = client_factory(type(system), vocabulary)
     if client is None and isinstance(getattr(type(system), "client", None), Mapping):
         raise RequestError(
-            f"system {system.name!r} offers the vocabulary {vocabulary!r}, but has no client "
-            "for it: "
-            f'client = {{"{vocabulary}": ...}}'
+            f"system {system.name!r} declares the vocabulary {vocabulary!r}, but has no client for it. "
+            f'Add one: client = {{"{vocabulary}": ...}}'
         )
     if not inspect.isclass(client) or hasattr(client, "__getattr__"):
         return
@@ -276,8 +316,9 @@ def reject_missing_methods(system: object, workload: Workload) -> None:
         alternatives = (names,) if isinstance(names, str) else names
         if not any(hasattr(client, name) for name in alternatives):
             raise RequestError(
-                f"workload {workload.name!r} calls {' or '.join(alternatives)} of a client, which "
-                f"{describe_origin(client)} does not have; see docs/databases.md"
+                f"workload {workload.name!r} calls the client method "
+                f"{' or '.join(alternatives)}, which {describe_origin(client)} does not "
+                "define. See docs/guides/add-a-database.md."
             )
 
 
@@ -285,12 +326,17 @@ def reject_missing_methods(system: object, workload: Workload) -> None:
 def outcome(
     unanswered: Callable[[str, str], Exception], *, refusals: Mapping[str, str] = {}
 ) -> Iterator[None]:
-    """Around one call of a driver: translate its errors to ``Definite`` or ``Undetermined``.
+    """Convert a driver's exceptions to ``Definite`` or ``Undetermined`` inside a ``with`` block.
+
+    Wrap each driver call in a client with this context manager. Use ``outcome(Definite)`` for calls
+    that change nothing, such as connecting and reading. Use ``outcome(Undetermined)`` for writes.
+    ``Definite`` and ``Undetermined`` raised inside the block pass through unchanged.
 
     Args:
-        unanswered: makes the exception for errors that are not refusals.
-        refusals: names of errors after which the operation has certainly failed, each with its code in
-            the history.
+        unanswered: the exception class to raise for errors that are not in ``refusals``. It is
+            called with the class name and the message of the original exception.
+        refusals: the errors that prove that the operation had no effect. Maps the exact class name
+            of each exception to the code of the ``Definite`` to raise.
 
     >>> with outcome(Undetermined, refusals={"KeyError": "no-such-key"}):
     ...     {}["x"]
@@ -309,7 +355,7 @@ def outcome(
 
 
 def need_driver(package: str, extra: str) -> None:
-    """Refuse (NotInstalled) a system whose Python driver is missing."""
+    """Raise NotInstalled if a system's Python driver is missing."""
     _need_package(package, f"splitbrain[{extra}]")
 
 
@@ -318,26 +364,30 @@ def _need_package(package: str, requirement: str) -> None:
         importlib.import_module(package)
     except ImportError as error:
         raise NotInstalled(
-            f"the Python package {package} is missing: pip install '{requirement}'"
+            f"the Python package {package} is not installed. Install it with: pip install "
+            f"'{requirement}'"
         ) from error
 
 
 def refuse_existing_containers(spec: TestSpec, name: str) -> None:
-    """Refuse (Unsupported) existing containers, whose password is unknown."""
+    """Raise Unsupported if the test attaches to existing containers, whose password is unknown."""
     from splitbrain.substrates.docker.options import DockerOptions  # most tests need no Docker
 
     if DockerOptions.of(spec).attached:
         raise Unsupported(
-            f"splitbrain has no password for {name} in containers that already exist; give "
-            "the servers by --endpoints, or let the test start its own by --on docker"
+            f"cannot test {name} in existing containers, because splitbrain does not have "
+            "the password. Specify the servers with --endpoints, or use --on docker to "
+            "start new containers."
         )
 
 
 class Running:
-    """See ``contracts.system.RunningSystem``; it opens each vocabulary that the system declares.
+    """A started ``ProgramSystem``. Implements ``contracts.system.RunningSystem``.
+
+    It opens sessions for every vocabulary that the system declares.
 
     Attributes:
-        awaited: the node that ``ready`` waits for, and where it has to serve.
+        awaited: a description of what ``ready`` is waiting for, for use in error messages.
     """
 
     awaited = ""
@@ -348,17 +398,17 @@ class Running:
         self._testbed = testbed
 
     async def ready(self) -> None:
-        """Wait until every node serves."""
+        """Wait until every node is ready for clients."""
         for name in self._testbed.nodes:
             address = self._testbed.client_address(name)
             self.awaited = f"{name} at {address}"
             await self.wait_until(functools.partial(self._system.serves, address))
 
     async def wait_until(self, condition: Callable[[], Awaitable[object]]) -> None:
-        """Wait until the condition is true; a server that does not answer counts as false.
+        """Poll until the condition is true. Connection and client errors count as false.
 
         Raises:
-            NodeFailed: a node has ended by itself.
+            NodeFailed: a node exited unexpectedly.
         """
         while True:
             with contextlib.suppress(OSError, Definite, Undetermined):
@@ -368,7 +418,7 @@ class Running:
             await asyncio.sleep(_POLL_S)
 
     def raise_crash(self) -> None:
-        """NodeFailed with the end of its log, if a node has ended by itself."""
+        """Raise NodeFailed, with the tail of the log, if a node exited unexpectedly."""
         for crash in self._testbed.crashes():
             raise NodeFailed(crash.node, crash.reason, crash.log)
 
@@ -385,7 +435,7 @@ class Running:
         return await self._session_at("kv", node)
 
     def __getattr__(self, vocabulary: str) -> Callable[[str], Awaitable[Any]]:
-        """The opener of another vocabulary, as long as no class derived from this one has its own."""
+        """Return the session opener for a vocabulary that has no method in the subclass."""
         if (
             not vocabulary.startswith("_")
             and vocabulary in self._system.vocabularies
@@ -403,11 +453,11 @@ class Running:
         return session
 
     async def admin(self, action: str, arguments: Mapping[str, Any]) -> Mapping[str, Any]:
-        """Nothing: there are no such actions."""
+        """Raise HarnessError, because the system has no admin actions."""
         raise HarnessError(f"system {self._system.name!r} has no admin action {action!r}")
 
     async def probes(self) -> Mapping[str, int]:
-        """There are no seeded bugs."""
+        """Return no counters, because the system has no seeded bugs."""
         return {}
 
     async def stop(self) -> None:
@@ -421,7 +471,7 @@ async def server_versions_at(system: ProgramSystem, addresses: Iterable[str]) ->
 
 
 async def session_of(make: Callable[[], Any]) -> Any:
-    """A session, in a thread of its own if its methods are plain functions."""
+    """Create a session, and give it its own thread unless its methods are coroutines."""
     thread = _Thread()
     try:
         session = await thread.call(make)
@@ -435,14 +485,14 @@ async def session_of(make: Callable[[], Any]) -> Any:
 
 
 class _Thread:
-    """Runs calls one after the other.  One that never returns does not keep the process alive."""
+    """A daemon thread that runs calls in order. A hung call does not keep the process alive."""
 
     def __init__(self) -> None:
         self._calls: SimpleQueue[tuple[Future[Any], Callable[[], Any]] | None] = SimpleQueue()
         threading.Thread(target=self._work, name="client", daemon=True).start()
 
     async def call(self, function: Callable[[], Any]) -> Any:
-        """What ``function`` returns or raises.  If this is cancelled, a call that has begun goes on."""
+        """Run ``function`` in the thread. Cancellation does not stop a call that has started."""
         result: Future[Any] = Future()
         self._calls.put((result, function))
         return await asyncio.wrap_future(result)
@@ -454,16 +504,16 @@ class _Thread:
                 continue
             try:
                 result.set_result(function())
-            except BaseException as error:  # noqa: BLE001 - the caller gets it
+            except BaseException as error:  # noqa: BLE001  # re-raised in the caller
                 result.set_exception(error)
 
     def end(self) -> None:
-        """End the thread once all calls are done."""
+        """Stop the thread after all queued calls have finished."""
         self._calls.put(None)
 
 
 class Prefixed:
-    """A session that puts the run's prefix before each key."""
+    """A session that prepends the run's prefix to every key."""
 
     def __init__(self, session: Any, prefix: str) -> None:
         self._session = session
@@ -484,9 +534,9 @@ class Prefixed:
 
 
 class _InThread:
-    """A blocking session: its calls are made one after the other in its thread.
+    """Wraps a blocking session, and runs its calls in order in the session's thread.
 
-    A cancelled call goes on until its own timeout ends it.
+    A cancelled call continues until it reaches its own timeout.
     """
 
     def __init__(self, session: Any, thread: _Thread) -> None:
@@ -512,12 +562,12 @@ class _InThread:
 
 
 def _blocking(body: Body[T]) -> Callable[[Any], T]:
-    """What a transaction does, as a plain function of a ``Txn`` whose methods are plain functions."""
+    """Convert an async transaction body to a blocking function that takes a blocking ``Txn``."""
     return lambda txn: asyncio.run(body(_Awaitable(txn)))  # type: ignore[arg-type]
 
 
 class _Awaitable:
-    """An object whose plain methods can be awaited."""
+    """Wraps an object so that its blocking methods can be awaited."""
 
     def __init__(self, inner: Any) -> None:
         self._inner = inner

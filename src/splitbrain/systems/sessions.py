@@ -1,4 +1,4 @@
-"""Building blocks for the sessions of several databases: stored values, versions and transactions."""
+"""Building blocks for database sessions: value encoding, versioned writes and transactions."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ async def closing(connection: C) -> AsyncIterator[C]:
 
 
 def encoded(value: Any) -> bytes:
-    """The value as JSON.  Equal values give equal bytes, so that the database can compare them.
+    """Encode a value as canonical JSON, so that the database can compare values as bytes.
 
     >>> encoded({"b": 1, "a": [2]}) == encoded({"a": [2], "b": 1})
     True
@@ -40,10 +40,10 @@ def encoded(value: Any) -> bytes:
 
 
 def decoded(data: Any, key: str) -> Any:
-    """The value that was read for a key; None if the key is absent.
+    """Decode the data that was read for a key. Return None if the key is absent.
 
     Raises:
-        Undecodable: it is not a value that the test can have written.
+        Undecodable: the data is not a value that the test could have written.
     """
     try:
         return None if data is None else decode_json(data)
@@ -52,22 +52,29 @@ def decoded(data: Any, key: str) -> Any:
 
 
 class Versioned:
-    """Implements the vocabulary ``kv`` by the methods ``read`` and ``write`` of a blocking client.
+    """Base class for a blocking ``kv`` client of a store that supports conditional writes by version.
 
-    This suits stores that compare versions, such as an ETag, a ``_rev`` or Consul's ``ModifyIndex``.
+    Examples of versions are an ETag, CouchDB's ``_rev`` and Consul's ``ModifyIndex``. Implement
+    ``__init__(self, address, timeout_s)``, ``read`` and ``write``. This class then provides
+    ``get``, ``put``, ``delete`` and ``cas``, so the subclass can be the ``client`` of a
+    ``ProgramSystem`` or an ``EndpointSystem``.
 
-    A version must never be reused.  If the store restarts the versions of a deleted key, let ``write``
-    keep the key with a value that stands for none.
+    A key must never reuse a version. If the store restarts the versions of a deleted key, ``write``
+    should store a tombstone value instead of deleting the key.
     """
 
     def read(self, key: str) -> tuple[Any, Any]:
-        """The value, None if there is none, and its version."""
+        """Return ``(value, version)`` for a key. The value is None if the key is absent.
+
+        ``cas`` passes the version to ``write``, so it must not be None, even for an absent key.
+        """
         raise NotImplementedError
 
     def write(self, key: str, value: Any, version: Any = None) -> None:
-        """Set the value, or remove it if it is None.
+        """Write ``value`` to a key, or delete the key if ``value`` is None.
 
-        With a version only if the key still has that one; else ``Definite(OTHER_VERSION)``.
+        If ``version`` is not None, write only if the key still has that version. Otherwise raise
+        ``Definite(OTHER_VERSION)``, whose code is ``"other-version"``.
         """
         raise NotImplementedError
 
@@ -81,24 +88,28 @@ class Versioned:
         self.write(key, None)
 
     def cas(self, key: str, old: Any, new: Any) -> None:
-        """Another version may have the same value, so a version mismatch is retried."""
+        """Write ``new`` if the value is ``old``, or raise ``Definite("cas-mismatch")``.
+
+        A newer version may have the same value, so a version conflict is retried. After 10
+        conflicts, this method raises ``Definite("contended")``.
+        """
         for _ in range(_TRIES):
             value, version = self.read(key)
             if value != old:
-                raise Definite("cas-mismatch", f"saw {value}", observed=value)
+                raise Definite("cas-mismatch", f"found {value}", observed=value)
             try:
                 return self.write(key, new, version)
             except Definite as refusal:
                 if refusal.code != OTHER_VERSION:
                     raise
-        raise Definite("contended", f"the version changed at each of {_TRIES} attempts")
+        raise Definite("contended", f"the version changed during each of {_TRIES} attempts")
 
 
 class WithoutTimestamps:
-    """The part of ``contracts.workload.Transactions`` that a database without timestamps refuses.
+    """Rejects the methods of ``contracts.workload.Transactions`` that require timestamps.
 
     Attributes:
-        system: the database, for messages.
+        system: the name of the database, for use in messages.
     """
 
     system: str = ""
@@ -114,10 +125,10 @@ class WithoutTimestamps:
 
 
 class WholeTransactions(WithoutTimestamps):
-    """Transactions whose steps are all known before they begin, on keys of this run's own.
+    """Runs transactions whose steps are all known in advance, on keys with the run's prefix.
 
     Args:
-        prefix: before each key.
+        prefix: prepended to every key.
         changed: collects the keys that may have been changed.
     """
 
@@ -126,7 +137,7 @@ class WholeTransactions(WithoutTimestamps):
         self._changed = changed
 
     async def do(self, steps: list[list[Any]]) -> Sequence[Sequence[Any]]:
-        """Run a transaction; return its steps with the values that were read."""
+        """Run a transaction, and return its steps with the values that were read."""
         raise NotImplementedError
 
     async def whole(self, micros: Sequence[Sequence[Any]]) -> list[list[Any]]:
@@ -139,21 +150,24 @@ class WholeTransactions(WithoutTimestamps):
         ]
 
     async def transact(self, *_arguments: Any) -> NoReturn:
-        raise HarnessError(f"{self.system} gets whole transactions, which decide nothing")
+        raise HarnessError(
+            f"{self.system} receives each transaction as one request, so it cannot run a "
+            "transaction whose writes depend on its reads"
+        )
 
 
 class OptimisticTxn:
-    """See ``contracts.workload.Txn``: writes are buffered until the commit, and nothing is locked.
+    """A ``contracts.workload.Txn`` that takes no locks and buffers its writes until the commit.
 
     Attributes:
-        changes: what it wrote; None where it deleted a key.
+        changes: the buffered writes. None marks a deleted key.
     """
 
     def __init__(self) -> None:
         self.changes: dict[str, Any] = {}
 
     async def read(self, key: str) -> Any:
-        """The committed value, which must still be the same at the commit."""
+        """Return the committed value, which must be unchanged at commit time."""
         raise NotImplementedError
 
     async def get(self, key: str) -> Any:
@@ -174,7 +188,7 @@ class OptimisticTxn:
         self.changes[key] = None
 
     def changes_in(self, start: str, end: str) -> dict[str, Any]:
-        """Its own changes to keys of [start, end); an empty end is unbounded."""
+        """Return the buffered writes to keys in [start, end). An empty ``end`` is unbounded."""
         return {
             key: value
             for key, value in self.changes.items()
@@ -183,6 +197,6 @@ class OptimisticTxn:
 
 
 def pairs_of(values: Mapping[str, Any], limit: int) -> list[tuple[str, Any]]:
-    """The first keys that have a value; all with limit 0."""
+    """Return the first ``limit`` pairs in key order, skipping None values (0: no limit)."""
     pairs = [(key, value) for key, value in sorted(values.items()) if value is not None]
     return pairs[: limit or None]

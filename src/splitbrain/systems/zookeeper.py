@@ -1,4 +1,4 @@
-"""ZooKeeper: an ensemble that the test starts, and the client kazoo."""
+"""Tests a ZooKeeper ensemble, using the kazoo driver."""
 
 from __future__ import annotations
 
@@ -25,14 +25,15 @@ _LOG_CLASSES: Final = "/usr/share/java/slf4j-api.jar:/usr/share/java/slf4j-simpl
 _TIMES: Final = "tickTime=500\ninitLimit=20\nsyncLimit=4\ncnxTimeout=1000"
 _OTHER_SETTINGS: Final = "maxClientCnxns=0\npreAllocSize=1024\nadmin.enableServer=false"
 
-# Failed operations report the reason.
+# Silence the driver's log, because failed operations already record the reason.
 logging.getLogger("kazoo").addHandler(logging.NullHandler())
 
 
 class Session(Versioned):
-    """A key is a znode, which is empty after a deletion: a new znode would restart its versions.
+    """Stores each key in a znode.
 
-    kazoo does not retry these asynchronous requests.
+    Deleting a key empties its znode, because a new znode would restart its version numbers. The
+    session uses kazoo's asynchronous requests, which kazoo does not retry.
     """
 
     def __init__(self, address: str, timeout_s: float, *, synced: bool = True) -> None:
@@ -45,13 +46,13 @@ class Session(Versioned):
         from kazoo.exceptions import NoNodeError
 
         with outcome(Definite):
-            self._zk.start(self._timeout_s)  # connects, if the connection was lost
+            self._zk.start(self._timeout_s)  # reconnects if necessary
             if self._synced:
                 self._zk.sync_async(key).get(timeout=self._timeout_s)
             with contextlib.suppress(NoNodeError):
                 data, stat = self._zk.get_async(key).get(timeout=self._timeout_s)
                 return decoded(data or None, key), stat.version
-        return None, 0  # like a new, empty znode
+        return None, 0  # the same as a new, empty znode
 
     def write(self, key: str, value: Any, version: int | None = None) -> None:
         with outcome(Definite):
@@ -68,7 +69,7 @@ class Session(Versioned):
 
 
 class ZooKeeper(ProgramSystem):
-    """ZooKeeper: an ensemble that the test starts."""
+    """A ZooKeeper ensemble that splitbrain starts."""
 
     name, client, election_s, bound = "zookeeper", Session, 2.0, True
     ports, same_addresses, data_files = ("quorum", "election"), True, ("**/log.*",)
@@ -85,10 +86,12 @@ class ZooKeeper(ProgramSystem):
         self, spec: TestSpec, kind: str, settings: Mapping[str, str] | None = None
     ) -> str:
         if reads_own_node(spec):
-            return "a server answers reads from its own state if no sync comes first"
+            return (
+                "a server serves reads from its local state unless the client calls sync first"
+            )
         return (
-            "a leader that is partitioned or paused still answers a sync until it steps "
-            "down (syncLimit)"
+            "a partitioned or paused leader still acknowledges sync until it steps down "
+            "(syncLimit)"
         )
 
     def program(self, spec: TestSpec, node: Node, links: Links) -> Program:

@@ -1,4 +1,4 @@
-"""Clients in any language: a user's program that speaks lines of JSON (``--client-program``)."""
+"""Clients in any language: programs that use the JSON-lines protocol (``--client-program``)."""
 
 from splitbrain.systems.client_program.client_adapter import (
     ClientProgramOptions,

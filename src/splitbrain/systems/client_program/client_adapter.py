@@ -1,4 +1,4 @@
-"""Replaces the clients of any system, or of existing servers, with the user's program."""
+"""Replaces a system's clients with the user's client program."""
 
 from __future__ import annotations
 
@@ -26,38 +26,40 @@ from splitbrain.systems.existing_system import refuse_faults
 from splitbrain.systems.jsonlines import Ask
 
 _WHOLE_TRANSACTIONS: Final = frozenset({"append", "wr", "mini"})
-"""Workloads whose transactions can be sent whole, because no write depends on a read."""
+"""Workloads whose transactions fit in one request, because no write depends on a read."""
 
 
 class ClientProgramOptions(Options, owner="client-program"):
     client_program: str | None = option(
         None,
-        "Command of a program that replaces the system's clients, as with --client-program.",
+        "Command that runs a program in place of the system's clients. Equivalent to "
+        "--client-program.",
     )
 
 
 class ClientProgramSystem(EndpointSystem):
-    """Whatever runs already: --endpoints, to which your --client-program speaks; no faults."""
+    """Any existing cluster (--endpoints), tested through your --client-program, without faults."""
 
     name = "client-program"
 
     def validate(self, spec: TestSpec) -> None:
-        """Refuse a test without an address or a program.
+        """Reject a test that has no address or no program.
 
         Raises:
             RequestError: the address or the program is missing, or an address contains a password.
-            Unsupported: faults.
+            Unsupported: the test requests faults.
         """
         if not has_endpoints(spec) or ClientProgramOptions.of(spec).client_program is None:
             raise RequestError(
-                "system client-program needs --endpoints ADDRESS and --client-program COMMAND"
+                "system client-program requires --endpoints ADDRESS and --client-program "
+                "COMMAND"
             )
         addresses_of(spec)
         refuse_faults(spec)
 
 
 class ExistingSystemByProgram(TrackedSystem):
-    """See ``contracts.system.RunningSystem``."""
+    """An existing cluster that is accessed through a client program."""
 
     def __init__(self, spec: TestSpec, clients: Clients) -> None:
         super().__init__(spec, self._open)
@@ -69,7 +71,7 @@ class ExistingSystemByProgram(TrackedSystem):
         return KvSession(*await self._clients.open(node, self._addresses))
 
     async def ready(self) -> None:
-        """Start a client for each address; the workload tests what else it supports.
+        """Start a client for each address to check that it can connect.
 
         Raises:
             HostError: a client cannot connect.
@@ -78,7 +80,9 @@ class ExistingSystemByProgram(TrackedSystem):
             try:
                 await (await self._open(address)).close()
             except (Definite, Undetermined) as error:
-                raise HostError(f"client program: no way to {address}: {error}") from None
+                raise HostError(
+                    f"the client program cannot connect to {address}: {error}"
+                ) from None
 
     async def txn(self, node: str) -> TxnSession:
         client = await self._clients.open(node, self._addresses)
@@ -86,17 +90,17 @@ class ExistingSystemByProgram(TrackedSystem):
 
 
 def by_program(system: System, spec: TestSpec) -> System:
-    """The system; if the test names a client program, with that as its clients."""
+    """Return the system, with its clients replaced if the test specifies a client program."""
     command = ClientProgramOptions.of(spec).client_program
     return system if command is None else cast("System", _Adapter(system))
 
 
 class _Adapter:
-    """See ``contracts.system.System``; everything else is passed to the system itself."""
+    """Wraps a ``System``, replacing its clients and delegating everything else."""
 
     vocabularies = frozenset({"kv", "txn"})
     timestamps = False
-    bound = False  # a program knows the addresses of all nodes
+    bound = False  # a program receives the addresses of all nodes
     checks = ()
 
     def __init__(self, inner: System) -> None:
@@ -106,27 +110,30 @@ class _Adapter:
         return getattr(self.inner, name)
 
     def level(self, spec: TestSpec) -> str:
-        """What transactions promise: the strictest level, if the system does not say."""
+        """Return the system's consistency model, or the strictest one if it declares none."""
         return self.inner.level(spec) or "strong-serializable"
 
     def validate(self, spec: TestSpec) -> None:
-        """Refuse a program that cannot be executed, and workloads that it does not support.
+        """Reject a program that cannot be executed, and workloads that a program cannot run.
 
         Raises:
             RequestError: the program does not exist.
-            Unsupported: transactions whose writes depend on what they read.
+            Unsupported: the workload has transactions whose writes depend on their reads.
         """
         argv_of(spec)
         if spec.substrate == "sim":
-            raise Unsupported("--client-program needs real nodes: choose --on local")
+            raise Unsupported(
+                "--client-program cannot be used with simulated nodes. Use --on local."
+            )
         if (
             spec.vocabulary == "txn"
             and spec.workload not in _WHOLE_TRANSACTIONS
             and not spec.load
         ):
             raise Unsupported(
-                f"workload {spec.workload!r} decides by what it reads, and a client program gets "
-                f"transactions whole; it can do {', '.join(sorted(_WHOLE_TRANSACTIONS))}"
+                f"a client program cannot run the workload {spec.workload!r}, because its "
+                "writes depend on reads in the same transaction. Supported transactional "
+                f"workloads: {', '.join(sorted(_WHOLE_TRANSACTIONS))}"
             )
         self.inner.validate(spec)
 
@@ -136,14 +143,14 @@ class _Adapter:
         argv, timeout_s = argv_of(spec), self.inner.op_timeout_s(spec)
         if has_endpoints(spec):
             return ExistingSystemByProgram(spec, Clients(argv, timeout_s))
-        # Servers that the test starts may need a password that only the test knows.
+        # Servers that the test starts may require a generated password.
         clients = Clients(argv, timeout_s, self.inner.login)
         running = await self.inner.start(spec, testbed, random, pacer)
         return cast("RunningSystem", _Running(running, testbed, clients))
 
 
 class _Running:
-    """See ``contracts.system.RunningSystem``; everything else is passed to the system itself."""
+    """Wraps a ``RunningSystem``, replacing its sessions and delegating everything else."""
 
     def __init__(self, inner: RunningSystem, testbed: Testbed, clients: Clients) -> None:
         self.inner = inner
@@ -166,10 +173,10 @@ class _Running:
 
 
 def argv_of(spec: TestSpec) -> list[str]:
-    """The program and its arguments, as a shell would split them.
+    """Split the command of the client program into arguments, as a shell would.
 
     Raises:
-        RequestError: it cannot be executed.
+        RequestError: the program cannot be executed.
     """
     command = ClientProgramOptions.of(spec).client_program or ""
     try:
@@ -177,9 +184,11 @@ def argv_of(spec: TestSpec) -> list[str]:
     except ValueError as error:
         raise RequestError(f"--client-program {command!r}: {error}") from None
     if not argv or shutil.which(argv[0]) is None:
-        problem = "is no file" if argv and not os.path.exists(argv[0]) else "cannot be run"
+        problem = (
+            "does not exist" if argv and not os.path.exists(argv[0]) else "is not executable"
+        )
         raise RequestError(
-            f"--client-program {command!r}: {argv[0] if argv else 'nothing'!r} {problem}; build it, or "
-            "make it executable by chmod +x"
+            f"invalid --client-program {command!r}: {argv[0] if argv else ''!r} {problem}. "
+            "Build the program, or make it executable with chmod +x."
         )
     return argv

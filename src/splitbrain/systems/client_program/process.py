@@ -1,11 +1,12 @@
-"""The processes of a client program, and the sessions that they implement.
+"""The processes of a client program, and the sessions that use them.
 
-A process reads requests from its standard input, and writes replies to its standard output.  It exits
-when its input is closed, which also happens when splitbrain is killed.  If it exits earlier, or prints
-anything but replies, the error shows the last lines of its standard error.
+A process reads requests from its standard input, and writes replies to its standard output. It
+exits when its input is closed, which also happens when splitbrain is killed. If it exits early or
+prints anything other than replies, the error message includes the last lines of its standard error.
 
-A process lives as long as its session, which ends when the outcome of an operation is unknown.  So a
-program connects once, when it gets the address (``init``), and never has to reconnect.
+A process lives as long as its session, which ends when the outcome of an operation is unknown. A
+program therefore connects only once, when it receives the address in ``init``, and never has to
+reconnect.
 """
 
 from __future__ import annotations
@@ -40,19 +41,19 @@ _SHUTDOWN_S: Final = 0.5
 
 
 _START_S: Final = 4.0
-"""The time that a program may take to start, in addition to that for a reply."""
+"""Extra time allowed for the first reply, so that the program can start."""
 
 
 class Ended(Exception):
-    """The program ended, or closed its output, before it replied."""
+    """The program exited, or closed its output, before it replied."""
 
 
 class ClientProcess:
-    """One process; it gets one request at a time.
+    """One process of a client program, which handles one request at a time.
 
     Args:
-        name: of the client, in its messages.
-        process: the program, with three pipes.
+        name: the client's name in messages, such as ``c1``.
+        process: the running program, with pipes for all three standard streams.
     """
 
     def __init__(self, name: str, process: asyncio.subprocess.Process) -> None:
@@ -66,10 +67,10 @@ class ClientProcess:
     async def start(
         cls, argv: Sequence[str], name: str, environment: Mapping[str, str]
     ) -> ClientProcess:
-        """Start it in a session of its own, so that Ctrl-C does not reach it.
+        """Start the program in a new process session, so that Ctrl-C does not reach it.
 
         Raises:
-            HostError: it cannot be started.
+            HostError: the program cannot be started.
         """
         try:
             process = await asyncio.create_subprocess_exec(
@@ -82,7 +83,9 @@ class ClientProcess:
                 limit=_LINE_BYTES_MAX,
             )
         except OSError as error:
-            raise HostError(f"--client-program {argv[0]}: {error.strerror or error}") from None
+            raise HostError(
+                f"cannot start --client-program {argv[0]}: {error.strerror or error}"
+            ) from None
         return cls(name, process)
 
     async def ask(
@@ -91,28 +94,29 @@ class ClientProcess:
         """Send a request, and return the body of the reply.
 
         Raises:
-            Undetermined: there was no reply in time.
-            Ended: there will be no reply.
-            HarnessError: the program broke the protocol.
+            Undetermined: no reply arrived before the timeout.
+            Ended: the program exited or closed its output.
+            HarnessError: the program violated the protocol.
         """
         assert self._process.stdin is not None
         self._requests += 1
         request = Message(src=self._name, dest=dest, body={**body, "msg_id": self._requests})
-        # The program has ended, which the next read reports.
+        # If the program has exited, the next read reports it.
         with contextlib.suppress(ConnectionError):
             self._process.stdin.write(encode(request))
             await self._process.stdin.drain()
         try:
             async with asyncio.timeout(timeout_s):
                 while (reply := await self._read_reply(request)).answers != self._requests:
-                    # A late reply to an earlier request is skipped.
+                    # Skip late replies to earlier requests.
                     if reply.answers not in range(1, self._requests):
                         raise HarnessError(
-                            f"client program: {request.type} has msg_id {self._requests}, but its "
-                            f"answer {reply.type} has in_reply_to {reply.answers}"
+                            f"the client program sent {reply.type} with in_reply_to "
+                            f"{reply.answers}, but the pending {request.type} request has "
+                            f"msg_id {self._requests}"
                         )
         except TimeoutError:
-            raise Undetermined("timeout", f"no answer within {timeout_s:g} s") from None
+            raise Undetermined("timeout", f"no response within {timeout_s:g} s") from None
         return reply.body
 
     async def _read_reply(self, request: Message) -> Message:
@@ -121,7 +125,7 @@ class ClientProcess:
             line = await self._process.stdout.readline()
         except ValueError:
             raise HarnessError(
-                f"client program: a line is longer than {_LINE_BYTES_MAX} bytes"
+                f"the client program printed a line longer than {_LINE_BYTES_MAX} bytes"
             ) from None
         if not line:
             raise Ended(await self._exit_report(request.type))
@@ -131,7 +135,7 @@ class ClientProcess:
             raise HarnessError(await self._with_log(f"client program: {error}")) from None
 
     async def _exit_report(self, request_type: str) -> str:
-        """How it ended, with the last lines of its standard error."""
+        """Describe how the process exited, and add the last lines of its standard error."""
         try:
             async with asyncio.timeout(_EXIT_TIMEOUT_S):
                 code = await self._process.wait()
@@ -139,12 +143,12 @@ class ClientProcess:
             ending = "closed its standard output"
         else:
             ending = (
-                f"ended by {_signal_name(-code)}"
+                f"was terminated by {_signal_name(-code)}"
                 if code < 0
-                else f"ended with exit code {code}"
+                else f"exited with code {code}"
             )
         return await self._with_log(
-            f"client program {ending} instead of answering {request_type}"
+            f"the client program {ending} before it replied to {request_type}"
         )
 
     async def _with_log(self, problem: str) -> str:
@@ -153,12 +157,12 @@ class ClientProcess:
 
     async def _read_log(self) -> None:
         assert self._process.stderr is not None
-        with contextlib.suppress(ValueError):  # a line that is too long
+        with contextlib.suppress(ValueError):  # raised for an overlong line
             async for line in self._process.stderr:
                 self._log.append(line.decode(errors="replace").rstrip()[:_LOG_CHARACTERS])
 
     async def end(self) -> None:
-        """Close its input; kill it and its children if it does not end at once."""
+        """Close the process's input, and kill its process group if it does not exit promptly."""
         assert self._process.stdin is not None
         self._process.stdin.close()
         try:
@@ -180,11 +184,11 @@ def _signal_name(number: int) -> str:
 
 
 class Clients:
-    """Starts the processes of a run.
+    """Starts the client processes of a run.
 
     Args:
-        timeout_s: for each reply.
-        login: environment variables by which it can log in.
+        timeout_s: the timeout for each reply.
+        login: environment variables that contain the login credentials.
     """
 
     def __init__(
@@ -195,14 +199,14 @@ class Clients:
         self._timeout_s = timeout_s
         self._client_numbers = itertools.count(1)
         self._answered_types: set[str] = set()
-        """Request types that the program has answered: if it ends during another one, it crashed."""
+        """Request types that the program has replied to. Exiting on any other type is an error."""
 
     async def open(self, node: str, addresses: Mapping[str, str]) -> tuple[ClientProcess, Ask]:
         """Start a process, and send it the address of its node.
 
         Raises:
-            Definite, Undetermined: it cannot connect to the node.
-            HarnessError: it does not follow the protocol.
+            Definite, Undetermined: the program cannot connect to the node.
+            HarnessError: the program violated the protocol.
         """
         name = f"c{next(self._client_numbers)}"
         process = await ClientProcess.start(self._argv, name, self._login)
@@ -235,7 +239,7 @@ class Clients:
 
 
 class KvSession(KvByMessages):
-    """The vocabulary ``kv``; its process ends with it."""
+    """A ``kv`` session. Closing it stops its process."""
 
     def __init__(self, process: ClientProcess, ask: Ask, prefix: str = "") -> None:
         super().__init__(ask, prefix)
@@ -246,11 +250,11 @@ class KvSession(KvByMessages):
 
 
 class TxnSession(WholeTransactions):
-    """The vocabulary ``txn``; its process ends with it.
+    """A ``txn`` session. Closing it stops its process.
 
     Args:
-        ask: sends it a request.
-        prefix: before each key.
+        ask: sends a request to the process.
+        prefix: prepended to every key.
         changed: collects the keys that may have been changed.
     """
 

@@ -1,9 +1,9 @@
-"""etcd: a cluster that the test starts, or an existing one.
+"""Tests etcd, either as a cluster that splitbrain starts or as an existing cluster.
 
-system.py    the system: its fault model, and how to start it
-settings.py  its options, and the known bugs of its versions
-cluster.py   the cluster under test, which opens the sessions
-member.py    a connection to one member, and its errors
+system.py    the system, its fault model and its command line
+settings.py  options, and the known bugs of etcd versions
+cluster.py   the running cluster, which opens sessions
+member.py    a connection to one member, and error classification
 session.py   keys, transactions and locks
 etcd.proto   the subset of etcd's messages that splitbrain uses
 """

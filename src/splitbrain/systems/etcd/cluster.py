@@ -1,4 +1,4 @@
-"""The cluster under test, whether the test has started it or it is given by ``--endpoints``."""
+"""The running etcd cluster, either started by the test or given with ``--endpoints``."""
 
 from __future__ import annotations
 
@@ -24,23 +24,23 @@ from splitbrain.systems.program import Prefixed, ProgramSystem, Running
 from splitbrain.systems.sessions import closing
 
 _MIN_VERSION: Final = (3, 3)
-"""The first version that compares ranges, without which a transaction would miss new keys."""
+"""The first version that can compare ranges. Without that, a transaction would miss new keys."""
 
 
 _PORT: Final = 2379
 _USER: Final = "ETCDCTL_USER"
-"""Of ``etcdctl``: a name, or NAME:PASSWORD."""
+"""The variable that ``etcdctl`` uses. Its value is NAME or NAME:PASSWORD."""
 
 
 _STATUS_TIMEOUT_S: Final = 0.5
 
 
 class Sessions:
-    """Opens sessions; each has a connection of its own with its node's member.
+    """Opens sessions, each with its own connection to the member of its node.
 
     Attributes:
-        prefix: before each key.
-        op_timeout_s: how long a client waits for one request.
+        prefix: prepended to every key.
+        op_timeout_s: the timeout for one request.
     """
 
     test: TestSpec
@@ -48,11 +48,11 @@ class Sessions:
     op_timeout_s: float
 
     def member(self, node: str) -> Member:
-        """A new connection with the node's member."""
+        """Open a new connection to the node's member."""
         raise NotImplementedError
 
     async def settings(self) -> Mapping[str, str]:
-        """The oldest version among the members."""
+        """Report the oldest version among the members."""
         return {"version": min(await self._versions(), key=numbers_of)}
 
     async def server_versions(self) -> Sequence[str]:
@@ -81,24 +81,25 @@ class Sessions:
 
 
 async def status_of(member: Member, place: str) -> pb.StatusResponse:
-    """The status of a member.
+    """Return the status of a member.
 
     Raises:
-        HostError: it is too old.
-        Definite: it does not answer.
+        HostError: the member's version is too old.
+        Definite: the member is unreachable.
         Undetermined: the request timed out, or the connection was lost.
     """
     status: pb.StatusResponse = await member.ask(pb.StatusRequest(), leaderless=True)
     if numbers_of(status.version) < _MIN_VERSION:
         min_version = ".".join(map(str, _MIN_VERSION))
         raise HostError(
-            f"{place} runs etcd {status.version}; the test needs {min_version} or newer"
+            f"{place} runs etcd {status.version}, but splitbrain requires {min_version} or "
+            "later"
         )
     return status
 
 
 class Started(Sessions, Running):
-    """Members that the test has started."""
+    """A cluster that the test started."""
 
     def __init__(self, system: ProgramSystem, spec: TestSpec, testbed: Testbed) -> None:
         super().__init__(system, spec, testbed)
@@ -116,7 +117,7 @@ class Started(Sessions, Running):
         return Member(self._testbed.client_address(node), Access(timeout_s=timeout_s))
 
     async def ready(self) -> None:
-        """Wait until every member serves a linearizable read, which needs a leader."""
+        """Wait until every member serves a linearizable read, which requires a leader."""
         for node, member in self._members.items():
             await self.wait_until(partial(status_of, member, node))
             await self.wait_until(partial(member.ask, pb.RangeRequest(key=b"ready")))
@@ -127,7 +128,7 @@ class Started(Sessions, Running):
         return [name for term, name in terms_of_nodes if term]
 
     async def _leader_term(self, node: str) -> int:
-        """The term in which the node's member leads; 0 if it does not lead or does not answer."""
+        """Return the member's term if it is the leader, or 0 if it is not or does not respond."""
         try:
             status = await status_of(self._members[node], node)
         except (Definite, Undetermined):
@@ -156,16 +157,17 @@ class Cluster(Sessions, ExistingSystem):
         return Member(endpoint.address, access_of(endpoint, self.op_timeout_s))
 
     async def ready(self) -> None:
-        """Log in at every member, and check that all belong to one cluster.
+        """Log in to every member, and check that they all belong to one cluster.
 
         Raises:
-            HostError: they do not; or a member is too old, does not answer or refuses the login.
+            HostError: the members belong to different clusters, or a member is too old, does not
+                respond or rejects the login.
         """
         await super().ready()
         if len(self._clusters) > 1:
             raise HostError(
-                f"--endpoints: {' and '.join(self._clusters.values())} are members of "
-                "different clusters; give the members of one cluster"
+                f"{' and '.join(self._clusters.values())} are members of different clusters. "
+                "Pass only the members of one cluster to --endpoints."
             )
 
     async def _connect(self, endpoint: Endpoint) -> KvSession:
@@ -177,8 +179,9 @@ class Cluster(Sessions, ExistingSystem):
             await member.close()
             if isinstance(error, Definite) and error.code == "no-login":
                 raise HostError(
-                    f"{endpoint.address}: {error.detail}; name the user in the URL, "
-                    f"http://USER@{endpoint.address}, and give the password by ETCD_PASSWORD"
+                    f"cannot log in to {endpoint.address}: {error.detail}. Put the user in "
+                    f"the URL (http://USER@{endpoint.address}), and the password in "
+                    "ETCD_PASSWORD."
                 ) from None
             raise
         self._clusters[status.header.cluster_id] = endpoint.address
@@ -191,12 +194,12 @@ class Cluster(Sessions, ExistingSystem):
 
 
 def members_of(spec: TestSpec) -> tuple[Endpoint, ...]:
-    """The members of ``--endpoints``; none if the test starts its own."""
+    """Return the members in ``--endpoints``, or nothing if the test starts its own cluster."""
     return endpoints_of(spec, {"http": _PORT, "https": _PORT})
 
 
 def access_of(endpoint: Endpoint, timeout_s: float) -> Access:
-    """How to connect to a member, with the password from the environment.
+    """Return the connection settings for a member, with the password from the environment.
 
     Raises:
         RequestError: a TLS file is missing or invalid.
@@ -216,7 +219,7 @@ def _credentials(endpoint: Endpoint) -> grpc.ChannelCredentials:
         return Tls(ca=ca, cert=cert, key=key).credentials()
     if cert or key:
         raise RequestError(
-            f"--endpoints {endpoint.address}: certfile and keyfile go with cafile, the "
-            "certificate of the authority that signed the members'"
+            f"--endpoints {endpoint.address}: certfile and keyfile also require cafile, the "
+            "certificate of the CA that signed the members' certificates"
         )
     return grpc.ssl_channel_credentials()

@@ -1,4 +1,4 @@
-"""A connection to one member.  Each request is sent once, and its failure is classified strictly."""
+"""A connection to one etcd member. Requests are never retried, and errors are classified strictly."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ _DEFINITE: Final[Mapping[str, str]] = {
     "etcdserver: authentication failed, invalid user ID or password": "no-login",
     "etcdserver: authentication is not enabled": "no-login",
 }
-"""Error texts, with their codes in the history."""
+"""Error messages that mean a definite failure, mapped to the codes used in histories."""
 
 _UNDETERMINED: Final[Mapping[str, str]] = {
     "etcdserver: mvcc: database space exceeded": "no-space",
@@ -59,20 +59,22 @@ _METHODS: Final[Mapping[type, tuple[str, Any]]] = {
 _KEEP_ALIVE: Final = "/etcdserverpb.Lease/LeaseKeepAlive"
 _Metadata = tuple[tuple[str, str], ...]
 _NEEDS_LEADER: Final[_Metadata] = (("hasleader", "true"),)
-"""Makes a member without a leader refuse at once.  Else it waits, and the outcome may stay unknown."""
+"""Makes a leaderless member reject a request instead of waiting, which could leave it undecided."""
 
 
 def outcome(code: grpc.StatusCode, text: str) -> Definite | Undetermined:
-    """The exception for a failed call.
+    """Convert a failed call to ``Definite`` or ``Undetermined``.
 
-    The text of the error decides.  gRPC's status code is too coarse, because ``UNAVAILABLE`` covers
-    rejections, timeouts and broken connections.  A request has certainly failed only if the member
-    rejected it *before* proposing it to the cluster.  After these errors the outcome is unknown:
+    The classification uses the error message. The gRPC status code is too coarse, because
+    ``UNAVAILABLE`` covers rejections, timeouts and broken connections. A request has certainly
+    failed only if the member rejected it *before* proposing it to the cluster. After the following
+    errors, the outcome is unknown:
 
-        etcdserver: mvcc: database space exceeded    the write that exceeds the quota is also applied
-        etcdserver: request timed out                it was proposed, and may still be decided
-        etcdserver: server stopped                   it may have been proposed
-        etcdserver: leader changed                   only for reads, which change nothing
+        etcdserver: mvcc: database space exceeded    the write that exceeds the quota is still
+            applied
+        etcdserver: request timed out                the request was proposed, and may still commit
+        etcdserver: server stopped                   the request may have been proposed
+        etcdserver: leader changed                   occurs only for reads, which change nothing
 
     >>> outcome(grpc.StatusCode.UNAVAILABLE, "etcdserver: no leader")
     Definite('no-leader: etcdserver: no leader')
@@ -81,10 +83,10 @@ def outcome(code: grpc.StatusCode, text: str) -> Definite | Undetermined:
     """
     if text in _DEFINITE:
         return Definite(_DEFINITE[text], text)
-    if code is grpc.StatusCode.UNIMPLEMENTED:  # no such method: another server, or an old one
+    if code is grpc.StatusCode.UNIMPLEMENTED:  # the server is too old, or is not etcd
         return Definite("not-supported", text)
     if code is grpc.StatusCode.DEADLINE_EXCEEDED:
-        return Undetermined("timeout", "no answer in time")
+        return Undetermined("timeout", "no response before the deadline")
     if text.startswith(("etcdserver: request timed out", "context deadline exceeded")):
         return Undetermined("timeout", text)
     connection_lost = code is grpc.StatusCode.UNAVAILABLE and not text.startswith(
@@ -96,12 +98,12 @@ def outcome(code: grpc.StatusCode, text: str) -> Definite | Undetermined:
 
 
 class Access(msgspec.Struct, frozen=True, kw_only=True):
-    """How to connect to members.
+    """Settings for connecting to members.
 
     Attributes:
-        timeout_s: how long a request may take.
-        credentials: of gRPC, for TLS.
-        user: for the login; empty: none.
+        timeout_s: the timeout for one request.
+        credentials: the gRPC channel credentials for TLS.
+        user: the user to log in as, or "" to skip the login.
     """
 
     timeout_s: float
@@ -111,13 +113,13 @@ class Access(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Member:
-    """Sends requests to the member at ``address``, and to no other."""
+    """Sends requests only to the member at ``address``."""
 
     def __init__(self, address: str, access: Access) -> None:
         self._address = address
         self._access = access
         self._token = ""
-        # Connecting may take long, as with TLS to a busy member; gRPC must not give up earlier.
+        # Connecting can be slow (TLS to a busy member), so gRPC must wait for the full timeout.
         reconnect = {"grpc.min_reconnect_backoff_ms": round(1000 * access.timeout_s)}
         options = tuple({**dict(FOREIGN_CHANNEL), **reconnect}.items())
         self._channel: Any
@@ -131,10 +133,12 @@ class Member:
     async def ask(
         self, request: Any, *, leaderless: bool = False, timeout_s: float | None = None
     ) -> Any:
-        """The response to ``request``, which a member without a leader refuses unless ``leaderless``.
+        """Send a request and return the response.
+
+        A member that has no leader rejects the request, unless ``leaderless`` is set.
 
         Raises:
-            Definite: it was not done.
+            Definite: the request had no effect.
             Undetermined: the outcome is unknown.
         """
         if self._access.user and not self._token:
@@ -147,7 +151,7 @@ class Member:
             )
         except Definite as refusal:
             if refusal.code == "no-login":
-                # The token has expired; the next request logs in again.
+                # The token has expired, so the next request must log in again.
                 self._token = ""
             raise
 
@@ -159,7 +163,7 @@ class Member:
             raise Definite(error.code, error.detail) from None
 
     async def renew(self, lease: int, *, timeout_s: float) -> None:
-        """Send one keep-alive for a lease; errors are ignored."""
+        """Send one keep-alive for a lease, ignoring errors."""
         call = self._channel.stream_stream(
             _KEEP_ALIVE,
             request_serializer=pb.LeaseKeepAliveRequest.SerializeToString,
@@ -176,7 +180,7 @@ class Member:
         loop = asyncio.get_running_loop()
         deadline = loop.time() + timeout_s
         try:
-            await wait_connected(self._channel, f"no connection to {self._address}", timeout_s)
+            await wait_connected(self._channel, f"cannot connect to {self._address}", timeout_s)
         except ConnectionError as error:
             raise Definite("no-connection", str(error)) from None
         path, response_type = _METHODS[type(request)]

@@ -1,4 +1,4 @@
-"""The vocabularies ``kv``, ``txn`` and ``lock`` for etcd."""
+"""The ``kv``, ``txn`` and ``lock`` sessions for etcd."""
 
 from __future__ import annotations
 
@@ -23,16 +23,17 @@ T = TypeVar("T")
 
 
 _WAIT_SHARE: Final = 0.5
-"""The share of an operation's time that is spent on waiting for the lock."""
+"""The fraction of the operation timeout that is spent waiting for the lock."""
 _RENEWALS_PER_LEASE: Final = 3
-"""How often a lease is renewed within its time to live."""
+"""How many times a lease is renewed within its time to live."""
 
 
 class KvSession:
-    """See ``contracts.workload.Kv``.  Each operation is one request, which is never repeated.
+    """Implements ``contracts.workload.Kv``. Each operation is one request and is never retried.
 
     Args:
-        serializable: the member answers reads from its own state, without asking the leader.
+        serializable: let the member serve reads from its local state, without contacting the
+            leader.
     """
 
     def __init__(self, member: Member, *, serializable: bool) -> None:
@@ -50,7 +51,7 @@ class KvSession:
         await self._member.ask(pb.DeleteRangeRequest(key=key.encode()))
 
     async def cas(self, key: str, old: Any, new: Any) -> None:
-        """One transaction, which reads the current value if the comparison fails."""
+        """Compare and swap in one transaction, which reads the current value on a mismatch."""
         name = key.encode()
         if old is None:
             comparison = pb.Compare(target=pb.Compare.MOD, key=name, mod_revision=0)
@@ -62,21 +63,21 @@ class KvSession:
         )
         if not response.succeeded:
             current = _value_in(response.responses[0].response_range, key)
-            raise Definite("cas-mismatch", f"saw {current}", observed=current)
+            raise Definite("cas-mismatch", f"found {current}", observed=current)
 
     async def close(self) -> None:
         await self._member.close()
 
 
 def change_of(name: bytes, value: Any) -> pb.RequestOp:
-    """The part of a transaction that sets a key, or removes it if the value is None."""
+    """Return the transaction operation that sets a key, or deletes it if the value is None."""
     if value is None:
         return pb.RequestOp(request_delete_range=pb.DeleteRangeRequest(key=name))
     return pb.RequestOp(request_put=pb.PutRequest(key=name, value=encoded(value)))
 
 
 def end_of(prefix: str) -> bytes:
-    """The end of the range of keys that begin with ``prefix``: no text contains the byte 0xff."""
+    """Return the end of the key range for ``prefix``. UTF-8 text never contains the byte 0xff."""
     return prefix.encode() + b"\xff"
 
 
@@ -85,16 +86,17 @@ def _value_in(response: pb.RangeResponse, key: str) -> Any:
 
 
 class TxnSession(WithoutTimestamps):
-    """See ``contracts.workload.Transactions``.
+    """Implements ``contracts.workload.Transactions``.
 
-    A transaction reads all keys at one revision, that of its first read, and buffers its writes.  Its
-    commit applies them if no key that it read has changed, so that it takes effect at that moment.  A
-    transaction without writes needs no commit: all its reads are at the revision that was the latest.
+    A transaction reads all keys at the revision of its first read, and buffers its writes. The
+    commit applies the writes only if none of the keys that were read has changed, so the
+    transaction takes effect at commit time. A read-only transaction needs no commit, because it
+    reads one revision that was the latest at its first read.
 
-    A transaction whose commit was not sent has certainly failed, whatever the error.
+    After any error, a transaction has certainly failed if its commit was not sent.
 
     Args:
-        prefix: before each key.
+        prefix: prepended to every key.
     """
 
     system = "etcd"
@@ -104,9 +106,11 @@ class TxnSession(WithoutTimestamps):
         self._prefix = prefix
 
     async def transact(self, body: Body[T], options: TxnOptions, footprint: Footprint) -> T:
-        """Run ``body``, and commit what it changed."""
+        """Run ``body``, and commit its writes."""
         if options.version:
-            raise Definite("not-supported", "splitbrain does not read older revisions of etcd")
+            raise Definite(
+                "not-supported", "splitbrain does not support reads at older etcd revisions"
+            )
         serializable_reads = options.read_from == "eventual"
         txn = _Txn(self._member, self._prefix, serializable=serializable_reads)
         try:
@@ -124,7 +128,7 @@ class TxnSession(WithoutTimestamps):
 
 
 class _Txn(OptimisticTxn):
-    """Reads all keys at one revision."""
+    """A transaction that reads all keys at one revision."""
 
     def __init__(self, member: Member, prefix: str, *, serializable: bool) -> None:
         super().__init__()
@@ -148,7 +152,7 @@ class _Txn(OptimisticTxn):
         # Stored keys that this transaction has deleted do not count towards the limit.
         stored_limit = limit and limit + sum(value is None for value in own_changes.values())
         kvs = await self._read(pb.RangeRequest(key=first, range_end=last, limit=stored_limit))
-        if stored_limit and len(kvs) == stored_limit:  # the keys after them were not read
+        if stored_limit and len(kvs) == stored_limit:  # the scan stopped at the limit
             last = kvs[-1].key + b"\0"
         self._scanned.append((first, last))
         stored = {kv.key.decode().removeprefix(self._prefix): kv.value for kv in kvs}
@@ -156,7 +160,7 @@ class _Txn(OptimisticTxn):
         return pairs_of(values, limit)
 
     async def _read(self, request: pb.RangeRequest) -> Sequence[pb.KeyValue]:
-        """Read at the revision of the first read, which the session's member has applied already."""
+        """Read at the revision of the first read, which this member has already applied."""
         request.revision = self._revision
         request.serializable = self._serializable or self._revision > 0
         response: pb.RangeResponse = await self._member.ask(
@@ -170,7 +174,7 @@ class _Txn(OptimisticTxn):
         return f"{self._prefix}{key}".encode()
 
     def commit(self) -> pb.TxnRequest:
-        """The request that writes, if no key that was read and no scanned range has changed."""
+        """Return the request that applies the writes if no read key or scanned range has changed."""
         compare = [
             pb.Compare(target=pb.Compare.MOD, key=key, mod_revision=revision)
             for key, revision in self._revisions.items()
@@ -192,14 +196,14 @@ class _Txn(OptimisticTxn):
 
 
 class LockSession:
-    """See ``contracts.workload.Locks``.
+    """Implements ``contracts.workload.Locks`` with etcd's lock service.
 
-    These are the locks of etcd's lock service.  Each has its own lease, which the session keeps alive
-    while it holds the lock.  etcd deletes a lock together with its lease.  So revoking the lease
-    releases the lock, and also ensures that an attempt that timed out has failed.
+    Each lock has its own lease, which the session keeps alive while it holds the lock. etcd deletes
+    a lock together with its lease. Revoking the lease therefore releases the lock, and also ensures
+    that a timed-out attempt has failed.
 
     Args:
-        timeout_s: how long an operation may take.
+        timeout_s: the timeout for one operation.
         lease_s: how long a lock outlives the last renewal of its lease.
     """
 
@@ -212,7 +216,7 @@ class LockSession:
     async def acquire(self, name: str) -> None:
         try:
             lease = (await self._member.ask(pb.LeaseGrantRequest(ttl=self._lease_s))).id
-        except Undetermined as error:  # a lease that may exist holds no lock
+        except Undetermined as error:  # even if the lease was granted, it holds no lock
             raise Definite(error.code, error.detail) from None
         self._leases[name] = lease, asyncio.create_task(self._renew(lease))
         request = pb.LockRequest(name=name.encode(), lease=lease)
@@ -220,7 +224,7 @@ class LockSession:
             await self._member.ask(request, timeout_s=self._wait_s)
         except (Definite, Undetermined) as error:
             self._forget(name)
-            # The service takes several steps, and its error does not tell which of them were done.
+            # Locking takes several steps, and the error does not show which of them completed.
             await self._revoke(lease)
             code = "lock-held" if error.code == "timeout" else error.code
             raise Definite(code, error.detail) from None
@@ -232,12 +236,12 @@ class LockSession:
         try:
             existed = await self._revoke(lease)
         finally:
-            self._forget(name)  # if the outcome is unknown, the lease expires by itself
+            self._forget(name)  # if the revocation failed, the lease will expire
         if not existed:
-            raise Definite("not-held", "its lease has expired")
+            raise Definite("not-held", "the lease has expired")
 
     async def _revoke(self, lease: int) -> bool:
-        """Whether the lease still existed; Undetermined if it may still exist."""
+        """Revoke a lease and return whether it existed. Raise Undetermined if it may still exist."""
         try:
             await self._member.ask(pb.LeaseRevokeRequest(id=lease))
         except Definite as refusal:
@@ -247,7 +251,7 @@ class LockSession:
         return True
 
     async def _renew(self, lease: int) -> None:
-        """Send keep-alives; a lost one is not retried, so that a partition ends the lease."""
+        """Send keep-alives without retries, so that a partition lets the lease expire."""
         while True:
             await asyncio.sleep(self._lease_s / _RENEWALS_PER_LEASE)
             await self._member.renew(lease, timeout_s=self._lease_s)
@@ -257,7 +261,7 @@ class LockSession:
         renewal.cancel()
 
     async def close(self) -> None:
-        """Leave the locks until their leases expire, as a client that crashes does."""
+        """Abandon the locks until their leases expire, like a client that crashes."""
         for name in list(self._leases):
             self._forget(name)
         await self._member.close()

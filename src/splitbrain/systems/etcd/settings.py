@@ -9,23 +9,24 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.systems.existing_system import may_have_failed
 
 _STALE_READS_FIXED: Final = {4: "3.4.42", 5: "3.5.28", 6: "3.6.9"}
-"""By minor version the release in which a pause no longer leads to stale reads."""
+"""For each minor version, the release that fixed stale reads after a pause."""
 
 
 class EtcdOptions(Options, owner="etcd"):
     lease_s: int = option(
         5,
-        "With locks=service, the time to live of a lock's lease, in seconds.",
-        between=(2, 3600),  # etcd grants no shorter lease
+        "Time to live of a lock's lease in seconds, with locks=service.",
+        between=(2, 3600),  # etcd's minimum is 2 s
     )
     unsafe_no_fsync: bool = option(
         False,
-        "Start the members without syncs, so that a power loss may lose acknowledged writes.",
+        "Start the members with fsync disabled, so that a power loss may lose acknowledged "
+        "writes.",
     )
 
 
 def numbers_of(version: str) -> tuple[int, ...]:
-    """The numbers of a version, for comparisons.
+    """Parse a version into a comparable tuple.
 
     >>> numbers_of("3.6.0-rc.1")
     (3, 6, 0)
@@ -34,7 +35,7 @@ def numbers_of(version: str) -> tuple[int, ...]:
 
 
 def bug_behind(spec: TestSpec, version: str) -> str:
-    """Why that version may return stale reads or lose writes; empty if it does not.
+    """Describe a known bug of this version that the test may trigger, or return "".
 
     >>> bug_behind(TestSpec(workload="register", nemesis=("pause",)), "3.4.23")
     'etcd 3.4.23 may return stale reads after its leader was paused; this is fixed in 3.4.42'

@@ -1,4 +1,4 @@
-"""The system ``etcd``."""
+"""The ``etcd`` system."""
 
 from __future__ import annotations
 
@@ -27,11 +27,11 @@ _PEER: Final = "peer"
 _SETTINGS: Final = "etcd.yaml"
 _STALE_READ_KINDS: Final = frozenset({"stale-read", "lost-write", "not-linearizable"})
 _MAX_TXN_OPS: Final = 4096
-"""Each key that a transaction has read is a comparison; etcd's own limit is 128."""
+"""Raises etcd's default limit of 128, because a commit compares every key that was read."""
 
 
 class Etcd(DatabaseSystem):
-    """etcd: a cluster that the test starts, or by --endpoints one that runs already."""
+    """An etcd cluster that splitbrain starts, or an existing one (--endpoints)."""
 
     name = "etcd"
     vocabularies = frozenset({"kv", "txn", "lock"})
@@ -47,38 +47,38 @@ class Etcd(DatabaseSystem):
     }
 
     def level(self, spec: TestSpec) -> str:
-        """What transactions promise: serializable reads may return an old state."""
+        """Return the guarantee of transactions, which is weaker if reads may be stale."""
         return "serializable" if reads_own_node(spec) else "strong-serializable"
 
     def explain(
         self, spec: TestSpec, kind: str, settings: Mapping[str, str] | None = None
     ) -> str:
-        """Why the anomaly may occur: the kind of reads, or a bug of etcd's version."""
+        """Explain an anomaly by the test's options, or by a known bug of the etcd version."""
         if kind == "two-holders" and LockOptions.of(spec).locks != "transactions":
             lease_s = EtcdOptions.of(spec).lease_s
             return (
-                f"an etcd lock ends when its lease expires, here {lease_s} s after the last "
-                "keep-alive, and a client that is partitioned or paused does not notice"
+                f"an etcd lock is released when its lease expires ({lease_s} s after the "
+                "last keep-alive), and a partitioned or paused client does not notice"
             )
         if EtcdOptions.of(spec).unsafe_no_fsync and may_have_failed(spec, "power"):
-            return "with unsafe-no-fsync etcd acknowledges writes that are not yet on the disk"
+            return "with unsafe-no-fsync, etcd acknowledges writes before they reach the disk"
         if kind not in _STALE_READ_KINDS and not kind.endswith(("-realtime", "-process")):
             return ""
         if reads_own_node(spec):
             return (
-                "read-from=eventual uses etcd's serializable reads, which a member answers "
-                "from its own state without asking the leader"
+                "read-from=eventual uses etcd's serializable reads, which a member serves "
+                "from its local state without contacting the leader"
             )
         return bug_behind(spec, settings["version"]) if settings else ""
 
     def validate(self, spec: TestSpec) -> None:
-        """Refuse an impossible test before anything is started.
+        """Reject an invalid test before anything is started.
 
         Raises:
-            RequestError: addresses that are invalid or contain a password; an unknown value of
-                read-from.
+            RequestError: an address is invalid or contains a password, or the value of read-from is
+                not supported.
             NotInstalled: etcd is missing.
-            Unsupported: a fault that is impossible here.
+            Unsupported: a requested fault cannot be injected.
         """
         from splitbrain.systems.etcd.cluster import access_of, members_of
 
@@ -92,7 +92,7 @@ class Etcd(DatabaseSystem):
             super().validate(spec)
 
     def program(self, spec: TestSpec, node: Node, links: Links) -> Program:
-        """What the node runs; a member that restarts finds its data, and so its cluster."""
+        """Return the node's command. A restarted member rejoins its cluster from its data."""
         client_url, peer_url = f"http://{node.address}", f"http://{node.ports[_PEER]}"
         peer_addresses = links.at(_PEER) if links else {}
         peers = {name: f"http://{address}" for name, address in peer_addresses.items()}
@@ -109,7 +109,7 @@ class Etcd(DatabaseSystem):
         }
         if EtcdOptions.of(spec).unsafe_no_fsync:
             settings["unsafe-no-fsync"] = True
-        # With a file etcd ignores environment variables, which may be for the user's own cluster.
+        # A config file makes etcd ignore environment variables meant for the user's own cluster.
         return Program(
             name=self.name,
             argv=("etcd", "--config-file", f"{node.config_dir}/{_SETTINGS}"),

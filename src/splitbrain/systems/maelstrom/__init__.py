@@ -1,7 +1,7 @@
-"""Nodes in any language, by the protocol of Maelstrom (github.com/jepsen-io/maelstrom).
+"""Tests nodes in any language that use the Maelstrom protocol (github.com/jepsen-io/maelstrom).
 
-system.py       the system: options, fault model, and how to start it
-relay.py        the script that a node runs: the user's program, and its connections
+system.py       the system, its options and its fault model
+relay.py        the script that runs the user's program on a node and carries its messages
 switchboard.py  clients and services, which share one connection to each node
 services.py     deliberately weak stores that nodes may use
 """

@@ -1,32 +1,33 @@
-"""What a node runs: ``python relay.py FILE``, which connects the user's program with other nodes.
+"""Runs the user's program on a node, and carries its messages: ``python relay.py FILE``.
 
-The program reads messages from its standard input and prints messages, one JSON object a line.  This
-process is its parent, and carries the lines: over one TCP connection to each other node, and over one
-that the test has opened, to clients and services.
+The program reads messages from its standard input and prints messages to its standard output, one
+JSON object per line. The relay is its parent process. It forwards the lines over one TCP connection
+to each other node, and over one connection that the test opens for clients and services.
 
-FILE contains an object::
+FILE contains a JSON object with these keys::
 
-    node, listen, peers    this node's name and host:port; the other nodes with their addresses
-    program                argv
-    greetings              bodies of requests that the program must answer before it gets any other
-    patience_s             a message that takes longer to another node is lost; null: no limit
-    latency_ms, spread     how long messages between nodes take, and whether that is ``constant``,
+    node, listen, peers    this node's name and host:port, and the addresses of the other nodes
+    program                the program's argv
+    greetings              bodies of requests that the program must reply to before any other
+    patience_s             messages between nodes are dropped after this time (null: never)
+    latency_ms, spread     the mean latency between nodes, and its distribution: ``constant``,
                            ``uniform`` or ``exponential``
-    seed                   of the latencies
+    seed                   the random seed for latencies
 
-TCP itself loses nothing: messages that a cut holds back arrive after the heal.  These programs are
-written for a network that loses them.  So each message has an expiry time, by the receiver's clock.
-The sender requests that time after it has sent something, and reconnects if there is no reply.
+TCP never loses messages, so those sent during a partition would arrive after it heals. Maelstrom
+programs are written for a network that drops them. Each message therefore carries an expiry time on
+the receiver's clock. After sending, the sender queries that clock, and reconnects if there is no
+reply.
 
-The first line of a connection says who has opened it::
+The first line of a connection identifies the peer that opened it::
 
-    peer n1      node n1.  Then ``? 12.5`` requests the time, ``= 12.5 900.1`` replies with the
-                 receiver's, and ``901.1 {...}`` is a message that expires at 901.1
-    ours         the test.  Then messages in both directions, and reports to the test: {"ready": true}
-                 once the program has answered all greetings, {"broken": "why"} if it broke the
-                 protocol, {"counts": {...}} in reply to ``counts``
+    peer n1      Node n1. ``? 12.5`` queries the time, ``= 12.5 900.1`` is the reply with the
+                 receiver's time, and ``901.1 {...}`` is a message that expires at 901.1.
+    ours         The test. Messages follow in both directions. The relay also reports
+                 {"ready": true} after all greetings, {"broken": "reason"} if the program
+                 violated the protocol, and {"counts": {...}} in reply to ``counts``.
 
-It needs only the standard library, because it is copied to the node.
+This file is copied to the node, so it must use only the standard library.
 """
 
 from __future__ import annotations
@@ -45,12 +46,12 @@ from collections.abc import Callable
 from typing import Any, NoReturn
 
 BROKEN = 65
-"""The exit status if the program broke the protocol."""
+"""The exit status if the program violated the protocol."""
 SERVICES = {
     **dict.fromkeys(("lin-kv", "seq-kv", "lww-kv"), ("read", "write", "cas")),
     "lin-tso": ("ts",),
 }
-"""The services, each with the types of requests that it answers."""
+"""The request types that each service supports."""
 
 _TIME_REQUEST_S = 0.2
 _IDLE_S = 1.0
@@ -64,36 +65,36 @@ Json = dict[str, Any]
 
 
 def parse_message(line: bytes) -> Json:
-    """The message in a line of the program.
+    """Parse a line that the program printed.
 
     >>> parse_message(b'{"src": "n1", "dest": "n2", "body": {}}')["dest"]
     'n2'
     >>> parse_message(b"Listening")
     Traceback (most recent call last):
     ...
-    ValueError: it is no JSON object
+    ValueError: not a JSON object
 
     Raises:
-        ValueError: it is no message; the text says why.
+        ValueError: the line is not a valid message.
     """
     try:
         message = json.loads(line)
     except ValueError:
         message = None
     if not isinstance(message, dict):
-        raise ValueError("it is no JSON object")
+        raise ValueError("not a JSON object")
     for name, json_type, type_name in (
         ("src", str, "string"),
         ("dest", str, "string"),
         ("body", dict, "object"),
     ):
         if not isinstance(message.get(name), json_type):
-            raise ValueError(f"it has no {type_name} {name!r}")
+            raise ValueError(f"{name!r} is missing or is not a JSON {type_name}")
     return message
 
 
 class Peer:
-    """The connection to another node.  Messages wait until it is open, and expire after a while."""
+    """The connection to another node. While it is down, messages are queued until they expire."""
 
     def __init__(self, node: str, address: str, ttl_s: float) -> None:
         self._hello = f"peer {node}\n".encode()
@@ -104,7 +105,7 @@ class Peer:
         self._writer: asyncio.StreamWriter | None = None
         self._sent = asyncio.Event()
         self._clock_offset_s = 0.0
-        """The difference between the other node's clock and ours."""
+        """The other node's clock minus the local clock."""
 
     def send(self, line: bytes) -> None:
         expires_at = time.monotonic() + self._ttl_s
@@ -120,9 +121,9 @@ class Peer:
         self._sent.set()
 
     async def keep_connected(self) -> None:
-        """Connect, and reconnect whenever the other node no longer answers."""
+        """Connect, and reconnect whenever the other node stops responding."""
         while True:
-            with contextlib.suppress(OSError, ValueError):  # TimeoutError is one
+            with contextlib.suppress(OSError, ValueError):  # OSError includes TimeoutError
                 async with asyncio.timeout(2 * self._ttl_s):
                     reader, writer = await asyncio.open_connection(self._host, self._port)
                 try:
@@ -136,12 +137,12 @@ class Peer:
     async def _exchange_times(
         self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
     ) -> None:
-        """Request the time at once, after messages, and periodically; return if there is no reply."""
+        """Query the peer's time at first, after sends and periodically, until a query times out."""
         reply = asyncio.ensure_future(reader.readline())
         try:
             while True:
                 writer.write(b"? %.6f\n" % time.monotonic())
-                await asyncio.wait([reply], timeout=2 * self._ttl_s)  # there and back
+                await asyncio.wait([reply], timeout=2 * self._ttl_s)  # one round trip
                 if not reply.done():
                     return
                 _, request_time, remote_time = reply.result().split()
@@ -158,7 +159,7 @@ class Peer:
                     [reply, sent], timeout=_IDLE_S, return_when=asyncio.FIRST_COMPLETED
                 )
                 sent.cancel()
-                if reply.done():  # without a request only the end of the connection can come
+                if reply.done():  # no query is pending, so the connection was closed
                     return
                 self._sent.clear()
         finally:
@@ -166,7 +167,7 @@ class Peer:
 
 
 class Relay:
-    """One node: its program, and the connections with other nodes and the test."""
+    """Connects one node's program to the other nodes and to the test."""
 
     def __init__(self, settings: Json) -> None:
         self._node: str = settings["node"]
@@ -181,18 +182,18 @@ class Relay:
         self._latency = _latency(settings)
         self._test_writer: asyncio.StreamWriter | None = None
         self._undelivered: deque[bytes] = deque(maxlen=_UNDELIVERED_MAX)
-        """Messages for the test, while it is not connected."""
+        """Messages that are queued while the test is not connected."""
         self._ready = False
-        """Whether the program has answered all greetings."""
+        """Whether the program has replied to all greetings."""
         self._greeting_reply: asyncio.Future[Json]
         self._stdin: asyncio.StreamWriter | None = None
         self._counts = {"servers": 0, "clients": 0}
         self._unknown_nodes: set[str] = set()
 
     async def run(self) -> int:
-        """Run until the program ends; return its exit status."""
+        """Run until the program exits, and return its exit status."""
         if os.path.dirname(self._argv[0]) == os.path.join(os.path.dirname(__file__), "program"):
-            os.chmod(self._argv[0], 0o755)  # noqa: S103 - it was copied without its permissions
+            os.chmod(self._argv[0], 0o755)  # noqa: S103  # copying dropped the executable bit
         program = await asyncio.create_subprocess_exec(
             *self._argv,
             stdin=asyncio.subprocess.PIPE,
@@ -202,7 +203,7 @@ class Relay:
         assert program.stdin is not None
         assert program.stdout is not None
         self._stdin = program.stdin
-        self._greet(0)  # before anything else can reach the program
+        self._greet(0)  # must be the first message that the program receives
         host, _, port = self._listen.rpartition(":")
         server = await asyncio.start_server(self._accept, host, int(port), limit=_LINE_MAX)
         tasks = [asyncio.ensure_future(peer.keep_connected()) for peer in self._peers.values()]
@@ -217,16 +218,17 @@ class Relay:
                     message = parse_message(line)
                 except (ValueError, RecursionError) as error:
                     too_deep = isinstance(error, RecursionError)
-                    reason = "a value in it is nested too deeply" if too_deep else error
+                    reason = "a value is nested too deeply" if too_deep else error
                     await self._report_protocol_error(
-                        f"it printed {_excerpt(line)!r}, and {reason}", too_deep=too_deep
+                        f"the program printed an invalid message {_excerpt(line)!r}: {reason}",
+                        too_deep=too_deep,
                     )
                     program.kill()
                     return BROKEN
                 self._route(message, line.rstrip() + b"\n")
             status = await program.wait()
         ending = f"signal {-status}" if status < 0 else f"exit status {status}"
-        _log(f"the program ended by itself: {ending}")
+        _log(f"the program exited unexpectedly ({ending})")
         return status if status > 0 else 1
 
     # --- the program --------------------------------------------------------------------------
@@ -237,7 +239,7 @@ class Relay:
         self._send_to_program(_line({"src": "c0", "dest": self._node, "body": body}))
 
     async def _exchange_greetings(self) -> None:
-        """Send the greetings one after the other, each after the reply to the last."""
+        """Send the greetings in order, waiting for the reply to each one."""
         for number, body in enumerate(self._greetings):
             if number:
                 self._greet(number)
@@ -245,7 +247,8 @@ class Relay:
             if reply.get("type") != f"{body['type']}_ok":
                 excerpt = _excerpt(_line(reply))
                 await self._report_protocol_error(
-                    f"it answered {body['type']} by {excerpt}, not by {body['type']}_ok"
+                    f"the program replied to {body['type']} with {excerpt}, but "
+                    f"{body['type']}_ok was expected"
                 )
                 os._exit(BROKEN)
         self._ready = True
@@ -272,13 +275,13 @@ class Relay:
                 self._after_latency(lambda: self._send_to_test(line))
             else:
                 types = ", ".join(SERVICES[dest])
-                _log(f"{dest} answers only {types}: {_excerpt(line)} is lost")
+                _log(f"dropped {_excerpt(line)}: {dest} supports only {types}")
         elif dest.startswith("c"):
             self._counts["clients"] += 1
             self._send_to_test(line)
         elif dest not in self._unknown_nodes:
             self._unknown_nodes.add(dest)
-            _log(f"there is no node {dest!r}: {_excerpt(line)} is lost")
+            _log(f"dropped {_excerpt(line)}: there is no node {dest!r}")
 
     def _after_latency(self, send: Callable[[], None]) -> None:
         delay_s = self._latency()
@@ -288,8 +291,8 @@ class Relay:
             send()
 
     async def _report_protocol_error(self, problem: str, *, too_deep: bool = False) -> None:
-        """Report to the log and to the test that the program broke the protocol."""
-        _log(f"the program broke the protocol: {problem}")
+        """Report a protocol violation to the log and to the test."""
+        _log(f"protocol violation: {problem}")
         self._report({"broken": problem, "too_deep": too_deep})
         if self._test_writer is not None:
             with contextlib.suppress(OSError):
@@ -328,7 +331,7 @@ class Relay:
             if line == b"counts\n":
                 self._report({"counts": self._counts})
             elif not line.endswith(b"\n"):
-                return  # torn by a cut or a kill
+                return  # truncated by a partition or a kill
             elif line.startswith(b'{"src":"c'):
                 self._counts["clients"] += 1
                 self._send_to_program(line)
@@ -347,14 +350,14 @@ class Relay:
 
 
 def _exit_on_error(task: asyncio.Task[None]) -> None:
-    """Exit after an unexpected error, which would otherwise look like a fault of the program."""
+    """Exit after an internal error, which would otherwise look like a bug in the program."""
     if not task.cancelled() and task.exception() is not None:
         traceback.print_exception(task.exception())
         os._exit(1)
 
 
 def _latency(settings: Json) -> Callable[[], float]:
-    """Draws how long a message between nodes takes, in seconds."""
+    """Return a function that draws the latency of a message between nodes, in seconds."""
     mean_s, generator = settings["latency_ms"] / 1000, random.Random(settings["seed"])
     if not mean_s:
         return lambda: 0.0

@@ -1,14 +1,14 @@
-"""Stores to which nodes send requests as to other nodes: each as weak as Maelstrom's own.
+"""Maelstrom's services: stores that nodes address like other nodes, with the same weak guarantees.
 
-    lin-kv    linearizable: one store
-    seq-kv    sequential: a request that changes nothing may be answered from an older state, but never
-              from one older than what the same node has seen or done.  A write of the current value is
-              such a request, too
-    lww-kv    last write wins: each request goes to one of two replicas, which are merged late
-    lin-tso   timestamps from 0 on, each greater than all before
+    lin-kv    Linearizable.
+    seq-kv    Sequentially consistent. A request that changes nothing (including a write of the
+              current value) may use an older state, but never one older than the same node
+              has already read or written.
+    lww-kv    Last write wins. Each request goes to one of two replicas, which are merged lazily.
+    lin-tso   Strictly increasing timestamps, starting at 0.
 
-Requests and replies are bodies of messages.  The weak behaviour is drawn from the test's seed.  The
-relay passes on only requests that the service knows.
+Requests and replies are message bodies. The test's seed determines the weak behavior. The relay
+forwards only the request types that a service supports.
 """
 
 from __future__ import annotations
@@ -23,17 +23,17 @@ from splitbrain.env.random import Random, Stream
 Body = Mapping[str, Any]
 
 _VISIBLE_STATES: Final = 32
-"""seq-kv may answer from any of this many latest states."""
+"""seq-kv may serve a request from any of this many most recent states."""
 _REPLICAS: Final = 2
 
 
 class Service(Protocol):
     def answer(self, node: str, body: Body) -> Body:
-        """The reply to ``node``."""
+        """Handle a request from ``node``, and return the reply."""
 
 
 def services(random: Random) -> Mapping[str, Service]:
-    """All services, by the names under which nodes address them."""
+    """Create all services, keyed by the names that nodes use to address them."""
     return {
         "lin-kv": Linearizable(),
         "seq-kv": Sequential(random.stream("seq-kv")),
@@ -47,18 +47,18 @@ def error(code: int, text: str) -> Body:
 
 
 def _canonical(value: Any) -> bytes:
-    """Bytes that are equal for equal JSON; 1, 1.0 and true differ."""
+    """Encode a value as canonical JSON, in which 1, 1.0 and true are distinct."""
     return msgspec.json.encode(value, order="deterministic")
 
 
 _ABSENT: Final = object()
 
 Change = tuple[bytes, Any]
-"""A key, as ``_canonical`` writes it, and its new value."""
+"""A key encoded by ``_canonical``, and its new value."""
 
 
 def decide(body: Body, stored: Any) -> tuple[Body, Change | None]:
-    """The reply if ``stored`` is the value of the request's key, and the change that it makes."""
+    """Return the reply to a request and the resulting change, given the key's ``stored`` value."""
     kind, key = body["type"], _canonical(body.get("key"))
     if kind == "write":
         return {"type": "write_ok"}, (key, body.get("value"))
@@ -87,12 +87,12 @@ class Linearizable:
 
 
 class Sequential:
-    """All changes in one order; a read uses any state since the latest one that its node has read."""
+    """Orders all changes totally. A read may use any state at least as new as its node's last one."""
 
     def __init__(self, stream: Stream) -> None:
         self._stream = stream
         self._values: dict[bytes, list[tuple[int, Any]]] = {}
-        """The values of each key, each with the number of the change that wrote it."""
+        """The versions of each key, as (change number, value)."""
         self._newest = 0
         self._positions: dict[str, int] = {}
 
@@ -131,7 +131,7 @@ class Sequential:
 
 
 class LastWriteWins:
-    """Replicas, each with a logical clock; of two values the one with the later time wins.
+    """Replicas with logical clocks, in which the value with the later time wins.
 
     ``create_if_not_exists`` is ignored.
     """
@@ -140,9 +140,9 @@ class LastWriteWins:
         self._stream = stream
         self._clocks = [0] * _REPLICAS
         self._values: list[dict[bytes, tuple[int, Any]]] = [{} for _ in range(_REPLICAS)]
-        """The keys of each replica, each with the time by its clock and the value."""
+        """The contents of each replica: (logical time, value) by key."""
         self._unmerged: set[bytes] = set()
-        """Keys of which the replicas may hold different values."""
+        """Keys whose values may differ between the replicas."""
 
     def answer(self, node: str, body: Body) -> Body:
         self._merge(self._stream.randrange(_REPLICAS), self._stream.randrange(_REPLICAS))
@@ -157,7 +157,7 @@ class LastWriteWins:
         return answer
 
     def _merge(self, source: int, target: int) -> None:
-        """Copy newer values from one replica to another, and those of the same time."""
+        """Copy values from one replica to another, unless the target's value is newer."""
         if source == target:
             return
         self._clocks[target] = max(self._clocks)

@@ -1,8 +1,8 @@
-"""The clients and services of a test, which share one connection with each node.
+"""The clients and services of a test, which share one connection to each node.
 
-A node's relay forwards every message whose destination is not a node.  So a node may answer a
-client that asked another node, as in Maelstrom.  The test connects to the nodes, never the reverse,
-which works on every substrate.
+A node's relay forwards every message whose destination is not a node. As in Maelstrom, a node can
+therefore reply to a client that sent its request to another node. The test always opens the
+connections, because that direction works on every substrate.
 """
 
 from __future__ import annotations
@@ -33,8 +33,8 @@ class _NodeConnection:
     """The connection to one node's relay.
 
     Attributes:
-        writer: None while there is no connection, or the program has not answered ``init`` yet.
-        pending: the replies for which requests to this node wait.
+        writer: None while disconnected, and until the program has replied to ``init``.
+        pending: the futures of unanswered requests to this node.
     """
 
     def __init__(self, address: str) -> None:
@@ -46,10 +46,10 @@ class _NodeConnection:
 
 
 class Switchboard:
-    """Connects clients and services with the nodes.
+    """Connects clients and services to the nodes.
 
     Args:
-        addresses: those of the nodes' relays.
+        addresses: the address of each node's relay.
     """
 
     def __init__(self, addresses: Mapping[str, str], services: Mapping[str, Service]) -> None:
@@ -61,7 +61,7 @@ class Switchboard:
         self._numbers = itertools.count(1)
         self._error_type = HarnessError
         self._protocol_error = ""
-        """How a program broke the protocol."""
+        """A description of the protocol violation, or "" if none has occurred."""
         self._tasks = [
             asyncio.ensure_future(self._keep_connected(node, connection))
             for node, connection in self._connections.items()
@@ -71,18 +71,18 @@ class Switchboard:
         return f"c{next(self._numbers)}"
 
     def other_nodes(self, node: str) -> Sequence[str]:
-        """All other nodes, from the next one on."""
+        """Return all other nodes, starting with the one after ``node``."""
         nodes = list(self._connections)
         index = nodes.index(node)
         return nodes[index + 1 :] + nodes[:index]
 
     def check(self) -> None:
-        """Raise HarnessError if a program broke the protocol."""
+        """Raise HarnessError if a program has violated the protocol."""
         if self._protocol_error:
             raise self._error_type(self._protocol_error)
 
     async def ready(self, node: str) -> None:
-        """Wait until the node's program has answered ``init``."""
+        """Wait until the node's program has replied to ``init``."""
         await self._connections[node].ready.wait()
 
     async def ask(
@@ -91,9 +91,9 @@ class Switchboard:
         """Send a request, and wait for the reply, which may come from any node.
 
         Raises:
-            Definite: ``no-connection``: it was not sent.
-            Undetermined: no reply in time, or the connection ended.
-            HarnessError: a program broke the protocol.
+            Definite: the request was not sent (``no-connection``).
+            Undetermined: the request timed out, or the connection was lost.
+            HarnessError: a program violated the protocol.
         """
         self.check()
         connection = self._connections[node]
@@ -107,16 +107,16 @@ class Switchboard:
             async with asyncio.timeout(timeout_s):
                 return await reply
         except TimeoutError:
-            raise Undetermined("timeout", f"no answer from {node}") from None
+            raise Undetermined("timeout", f"no response from {node}") from None
         finally:
             connection.pending.discard(reply)
             del self._pending_replies[client, msg_id]
 
     async def counts(self, node: str) -> Mapping[str, int]:
-        """How many messages the node's relay has carried since its start.
+        """Return the numbers of messages that the node's relay has carried since it started.
 
         Raises:
-            Definite: there is no connection.
+            Definite: the node is not connected.
         """
         connection = self._connections[node]
         if connection.writer is None:
@@ -131,7 +131,7 @@ class Switchboard:
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
     async def _keep_connected(self, node: str, connection: _NodeConnection) -> None:
-        """Connect to the node, and reconnect whenever the connection has ended."""
+        """Connect to the node, and reconnect whenever the connection is lost."""
         host, port = split_address(connection.address)
         while True:
             with contextlib.suppress(OSError):
@@ -141,7 +141,7 @@ class Switchboard:
                     while line := await reader.readline():
                         self._receive(node, connection, writer, _decode(line))
                 except msgspec.DecodeError:
-                    pass  # torn by a cut or a kill
+                    pass  # truncated by a partition or a kill
                 finally:
                     connection.writer = None
                     connection.ready.clear()
@@ -171,7 +171,9 @@ class Switchboard:
             connection.counts.set_result(message["counts"])
         elif "broken" in message:
             self._error_type = ReplyTooDeep if message.get("too_deep") else HarnessError
-            self._protocol_error = f"node {node}: {message['broken']}; see docs/maelstrom.md"
+            self._protocol_error = (
+                f"node {node}: {message['broken']}. See docs/guides/maelstrom.md."
+            )
             for reply in self._pending_replies.values():
                 if not reply.done():
                     reply.set_exception(self._error_type(self._protocol_error))
@@ -191,22 +193,22 @@ class Switchboard:
 
 
 def _decode(line: bytes) -> Any:
-    """The message of a relay.  One that is nested too deeply becomes a protocol error."""
+    """Decode a line from a relay. A message that is nested too deeply becomes a protocol error."""
     try:
         return decode_json(line)
     except NestedTooDeeply as error:
-        return {"broken": f"it printed a message in which {error}", "too_deep": True}
+        return {"broken": f"the program printed an invalid message: {error}", "too_deep": True}
 
 
 def _send(writer: asyncio.StreamWriter, source: str, dest: str, body: Body) -> None:
-    """``src`` must come first: by it the relay distinguishes clients from services."""
+    """Send a message. ``src`` must come first, because the relay uses it to recognize clients."""
     writer.write(msgspec.json.encode({"src": source, "dest": dest, "body": body}) + b"\n")
 
 
 class Session(KvByMessages, WithoutTimestamps):
-    """One client of one node: ``kv``, ``rpc``, and transactions that are sent at once."""
+    """A client of one node, for ``kv``, ``rpc`` and single-request transactions."""
 
-    system = "Maelstrom's protocol"
+    system = "the Maelstrom protocol"
 
     def __init__(self, switchboard: Switchboard, node: str, timeout_s: float) -> None:
         super().__init__(self._ask_any)
@@ -217,12 +219,12 @@ class Session(KvByMessages, WithoutTimestamps):
         self._msg_ids = itertools.count(1)
 
     async def call(self, kind: str, *reply_fields: str, **fields: Any) -> Body:
-        """The answer to a request of type ``kind``, which must have the ``reply_fields``.
+        """Send a request of type ``kind``, and return the reply, which must have ``reply_fields``.
 
         Raises:
-            Definite: the node refuses, by an error that the protocol calls definite.
-            Undetermined: any other error, or no reply.
-            HarnessError: the reply breaks the protocol.
+            Definite: the node returned an error that the protocol defines as definite.
+            Undetermined: the node returned another error, or did not reply.
+            HarnessError: the reply violates the protocol.
         """
         body = await self._ask_node(self._node, {"type": kind, **fields}, self._timeout_s)
         return confirmed(kind, body, *reply_fields)
@@ -231,14 +233,17 @@ class Session(KvByMessages, WithoutTimestamps):
         return (await self.call("generate", "id"))["id"]
 
     async def whole(self, micros: Sequence[Sequence[Any]]) -> list[list[Any]]:
-        """Run a transaction; return the same operations with the values that were read."""
+        """Run a transaction, and return its operations with the values that were read."""
         return completed(micros, await self._ask_any({"type": "txn", "txn": micros}))
 
     async def delete(self, key: str) -> NoReturn:
-        raise Definite("not-supported", "the protocol has no request that deletes a key")
+        raise Definite("not-supported", "the Maelstrom protocol has no delete request")
 
     async def transact(self, *arguments: Any) -> NoReturn:
-        raise HarnessError("the protocol's transactions are sent whole: they decide nothing")
+        raise HarnessError(
+            "the Maelstrom protocol sends each transaction as one request, so its writes "
+            "cannot depend on its reads"
+        )
 
     async def _ask_node(self, node: str, body: Body, timeout_s: float) -> Body:
         return await self._switchboard.ask(
@@ -246,9 +251,10 @@ class Session(KvByMessages, WithoutTimestamps):
         )
 
     async def _ask_any(self, body: Body) -> Body:
-        """The reply of the node, or if it is unavailable, of the first other node that is not.
+        """Send a request to the session's node, then to the others in turn while it is unavailable.
 
-        Often only a leader can answer.  An unavailable node has not carried out the request.
+        Often only the leader can handle a request. Retrying is safe, because an unavailable node
+        has not executed it.
         """
         body, loop = _with_numeric_key(body), asyncio.get_running_loop()
         deadline = loop.time() + self._timeout_s
@@ -267,7 +273,7 @@ class Session(KvByMessages, WithoutTimestamps):
 
 
 def _with_numeric_key(body: Body) -> Mapping[str, Any]:
-    """The request with a numeric key as a number, because typed programs may expect that."""
+    """Convert a numeric key to a number, which statically typed programs may expect."""
     key = body.get("key")
     is_number = isinstance(key, str) and key.isascii() and key.isdecimal()
     return {**body, "key": int(str(key))} if is_number else body

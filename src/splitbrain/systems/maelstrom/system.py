@@ -1,7 +1,6 @@
-"""The system ``maelstrom``: nodes are the user's programs, which speak lines of JSON.
+"""The ``maelstrom`` system, whose nodes are user programs that exchange JSON lines.
 
-Each node runs ``relay.py``, which runs the program.  So faults work as for the nodes of any other
-system.
+Each node runs ``relay.py``, which runs the program. Faults therefore work as for any other system.
 """
 
 from __future__ import annotations
@@ -41,11 +40,11 @@ _POLL_S: Final = 0.05
 _DELAYING_FAULTS: Final = frozenset(
     {"delay", "rate", "reordering", "duplication", "corruption", "pause", "cpu"}
 )
-"""Faults that only delay messages; others may lose them."""
+"""Faults that only delay messages. All other faults may also drop them."""
 _WHOLE_TRANSACTIONS: Final = frozenset(
     {"append", "wr", "mini", "txn-list-append", "txn-rw-register"}
 )
-"""Workloads whose transactions can be sent at once, because no write depends on a read."""
+"""Workloads whose transactions fit in one request, because no write depends on a read."""
 
 
 class MaelstromOptions(Options, owner="maelstrom"):
@@ -57,12 +56,12 @@ class MaelstromOptions(Options, owner="maelstrom"):
         "constant", "Distribution of the latency of messages between nodes."
     )
     neighbours: Literal["grid", "line", "tree", "tree2", "tree3", "tree4", "total"] = option(
-        "grid", "Topology that is sent to the nodes of the broadcast workload."
+        "grid", "Topology that the broadcast workload sends to the nodes."
     )
 
 
 class Maelstrom(ProgramSystem):
-    """Nodes of your own in any language: JSON lines on standard input and output, as for Maelstrom."""
+    """Your own nodes in any language, using Maelstrom's JSON protocol on stdin and stdout."""
 
     name = "maelstrom"
     vocabularies = frozenset({"kv", "txn", "rpc"})
@@ -71,51 +70,53 @@ class Maelstrom(ProgramSystem):
     fault_model: Mapping[Fault, Limit] = dict.fromkeys(
         (*BETWEEN_NODES, Fault.CLIENT_LINKS, Fault.PAUSE), Limit()
     )
-    """Most such programs keep their data in memory, so kills are outside of the model."""
+    """Kills are outside the fault model, because most such programs keep their data in memory."""
 
     def election_timeout_s(self, spec: TestSpec) -> float:
-        """The default, and the time of ten messages."""
+        """Return the default election timeout plus the latency of ten messages."""
         return self.election_s + 10 * MaelstromOptions.of(spec).latency_ms / 1000
 
     def default_op_timeout_s(self, spec: TestSpec) -> float:
         return 2 * self.election_timeout_s(spec)
 
     def level(self, spec: TestSpec) -> str:
-        """What transactions must satisfy, unless ``--level`` names a weaker level."""
+        """Return the model that transactions must satisfy, unless ``--level`` selects a weaker one."""
         return "strong-serializable"
 
     def validate(self, spec: TestSpec) -> None:
-        """Refuse an impossible test before anything is started.
+        """Reject an invalid test before anything is started.
 
         Raises:
-            RequestError: no program.
-            NotInstalled: its interpreter is missing on this machine.
-            Unsupported: a workload or a fault that the protocol does not support.
+            RequestError: no program was given, or it is not executable.
+            NotInstalled: the program's interpreter is missing on this machine.
+            Unsupported: the protocol does not support the workload or a fault.
         """
         self.refuse_control(spec)
         if spec.vocabulary == "txn" and spec.workload not in _WHOLE_TRANSACTIONS:
             raise Unsupported(
-                f"workload {spec.workload!r} decides by what it reads, and the protocol sends "
-                f"transactions whole; it can do {', '.join(sorted(_WHOLE_TRANSACTIONS))}"
+                f"system maelstrom cannot run the workload {spec.workload!r}, because its "
+                "writes depend on reads in the same transaction. Supported transactional "
+                f"workloads: {', '.join(sorted(_WHOLE_TRANSACTIONS))}"
             )
         if spec.workload == "kv":
             raise Unsupported(
-                "workload 'kv' deletes keys, for which the protocol has no request; choose lin-kv"
+                "workload 'kv' deletes keys, which the Maelstrom protocol does not support. "
+                "Use the workload lin-kv instead."
             )
         argv = program_of(spec)
         if shutil.which(argv[0]) is None and spec.substrate in ON_THIS_MACHINE:
             if "/" not in argv[0]:
                 raise NotInstalled(
-                    f"option program: {argv[0]} is not installed here: install it, or put its "
-                    "directory on the PATH"
+                    f"option program runs {argv[0]}, which is not installed. Install it, or "
+                    "add its directory to the PATH."
                 )
             raise RequestError(
-                f"option program: {argv[0]!r} cannot be executed; build it, or make it "
-                "executable by chmod +x"
+                f"option program runs {argv[0]!r}, which cannot be executed. Build it, or "
+                "make it executable with chmod +x."
             )
 
     def program(self, spec: TestSpec, node: Node, links: Links) -> Program:
-        """The relay, and its configuration with the user's program."""
+        """Return the relay, configured to run the user's program."""
         options = MaelstromOptions.of(spec)
         greetings: list[Mapping[str, Any]] = [
             {"type": "init", "node_id": node.name, "node_ids": spec.nodes}
@@ -123,7 +124,7 @@ class Maelstrom(ProgramSystem):
         if spec.workload == "broadcast" or MaelstromOptions.given(spec).neighbours is not None:
             topology = neighbours(spec.nodes, options.neighbours)
             greetings.append({"type": "topology", "topology": topology})
-        # Nodes on other machines cannot see the user's directory, so they get copies of its files.
+        # Nodes on other machines cannot read the user's directory, so the files are copied.
         argv, copied_files = _relocate_command(
             program_of(spec), "" if spec.substrate in ON_THIS_MACHINE else node.config_dir
         )
@@ -166,7 +167,7 @@ def _hash_of_files(argv: Sequence[str]) -> str:
 
 
 class _Running(Running):
-    """All sessions use the switchboard."""
+    """A running Maelstrom cluster, whose sessions share one switchboard."""
 
     def __init__(
         self, system: Maelstrom, spec: TestSpec, testbed: Testbed, switchboard: Switchboard
@@ -176,7 +177,7 @@ class _Running(Running):
         self._timeout_s = system.op_timeout_s(spec)
 
     async def ready(self) -> None:
-        """Wait until every program has answered ``init``, and one serves a read."""
+        """Wait until every program has replied to ``init``, and one of them serves a read."""
         for name in self._testbed.nodes:
             ready_task = asyncio.ensure_future(self._switchboard.ready(name))
             try:
@@ -190,12 +191,12 @@ class _Running(Running):
             await self._await_service()
 
     async def server_versions(self) -> Sequence[str]:
-        """The command, and a hash of the files that it names, as the protocol has no versions."""
+        """Return the command and a hash of its files, because the protocol reports no version."""
         version = await asyncio.to_thread(_hash_of_files, program_of(self._spec))
         return [f"{MaelstromOptions.of(self._spec).program} ({version})"]
 
     async def _await_service(self) -> None:
-        """Read until the reply is not error 11 (unavailable), for instance until there is a leader."""
+        """Retry a read while it returns error 11 (unavailable), as it may until a leader exists."""
         session = await self.rpc(self._spec.nodes[0])
         while True:
             try:
@@ -218,7 +219,7 @@ class _Running(Running):
     kv = txn = rpc
 
     async def probes(self) -> Mapping[str, int]:
-        """The numbers of messages; empty if nodes were killed, since their counters are lost."""
+        """Return the message counts, or nothing if a node was killed and lost its counters."""
         nodes = self._testbed.nodes
         if any(node.state().incarnation > 1 for node in nodes.values()):
             return {}
@@ -234,18 +235,19 @@ class _Running(Running):
 
 
 def program_of(spec: TestSpec) -> list[str]:
-    """The program and its arguments, as a shell would split them.
+    """Split the option ``program`` into arguments, as a shell would.
 
     Raises:
-        RequestError: there is none.
+        RequestError: the option is missing or malformed.
     """
     try:
         argv = shlex.split(MaelstromOptions.of(spec).program)
     except ValueError as error:
-        raise RequestError(f"option program: {error}") from None
+        raise RequestError(f"invalid value for option program: {error}") from None
     if not argv:
         raise RequestError(
-            "system maelstrom needs your program: --option program='./my-node --flag'"
+            "system maelstrom requires a program. Specify it with --option "
+            "program='./my-node --flag'."
         )
     return [os.path.abspath(argv[0]) if "/" in argv[0] else argv[0], *argv[1:]]
 
@@ -253,7 +255,10 @@ def program_of(spec: TestSpec) -> list[str]:
 def _relocate_command(
     argv: Sequence[str], directory: str
 ) -> tuple[list[str], dict[str, bytes]]:
-    """The command with its files in ``directory``, and those files; none if ``directory`` is empty."""
+    """Return the command rewritten to use copies of its files in ``directory``, and those files.
+
+    If ``directory`` is empty, nothing is copied.
+    """
     files = {
         argument: f"program/{index}-{Path(argument).name}"
         for index, argument in enumerate(argv)
@@ -266,9 +271,10 @@ def _relocate_command(
 
 
 def neighbours(nodes: Sequence[str], shape: str) -> Mapping[str, list[str]]:
-    """The neighbours of each node, in the order of the nodes.
+    """Return the neighbors of each node, in node order.
 
-    ``grid`` is about square; ``treeN`` has N branches at each node, ``tree`` two.
+    ``grid`` is roughly square. In ``treeN``, each node has N children, and ``tree`` means
+    ``tree2``.
 
     >>> neighbours(("a", "b", "c", "d", "e"), "grid")
     {'a': ['b', 'd'], 'b': ['a', 'c', 'e'], 'c': ['b'], 'd': ['a', 'e'], 'e': ['b', 'd']}

@@ -1,4 +1,4 @@
-"""minitikv as a system under test.  ``splitbrain.cluster`` has the database itself.
+"""minitikv as a system under test. The database itself is in ``splitbrain.cluster``.
 
 This file imports nothing, so that the operator and other subpackages do not load the whole system.
 """

@@ -25,10 +25,12 @@ def _bug_of(bug: type[SeededBug]) -> Bug:
 
 
 def _clock_beyond_lease(begin_s: float) -> Sequence[Step]:
-    """n1 leads, and its clock runs at 0.4 of true speed; the others are a fifth fast.
+    """Make the leader n1 serve stale reads by slowing its clock beyond the lease's drift bound.
 
-    They elect no other leader for (T - tick) / 1.2 = 0.8 s, but its lease lasts 2/3 s / 0.4 = 1.7 s.
-    It is cut off from them, but not from its clients, and by that lease still reads what n2 overwrites.
+    The clock of n1 runs at 0.4 times true speed, and the other clocks at 1.2 times. The followers
+    wait (T - tick) / 1.2 = 0.8 s before they elect a new leader, but the lease of n1 lasts 2/3 s /
+    0.4 = 1.7 s. n1 is partitioned from the followers but not from its clients, so it still serves
+    lease reads of values that n2 has overwritten.
     """
     cut_s, tag = begin_s, f"{begin_s:g}"
     return (
@@ -47,7 +49,7 @@ _SEEDED = sorted(
 )
 
 BUGS: Mapping[str, Bug] = {bug.name: _bug_of(bug) for bug in _SEEDED}
-"""By name, in the order of their ids; with the same id the shorter name comes first."""
+"""The seeded bugs by name, sorted by id and then by the length of the name."""
 
 _STEPS: Mapping[str, Sequence[Step]] = {
     **{bug.name: bug.finding.schedule for bug in _SEEDED if bug.finding.schedule},
@@ -58,4 +60,4 @@ SCHEDULES: Mapping[str, Sequence[ScheduledFault]] = {
     name: tuple(ScheduledFault(**msgspec.structs.asdict(step)) for step in steps)
     for name, steps in _STEPS.items()
 }
-"""By name, as in ``--faults NAME``."""
+"""The directed schedules, by the name used in ``--faults NAME``."""

@@ -1,11 +1,12 @@
-"""Garbage collection in a run: the cluster's own driver, and an archive of what it deletes.
+"""Runs the cluster's garbage collection during a test, and archives the versions that it deletes.
 
-With ``--option gc-life-s=S`` a round runs every S/2 seconds; the fault ``gc`` runs one at once.
+With ``--option gc-life-s=S``, a round runs every S/2 seconds. The ``gc`` fault runs one
+immediately.
 
-A transaction of unknown outcome can be judged only by the records that it left.  So before a safe point
-moves, and all locks below it are resolved, the commit records up to it are listed and archived.  A
-round that cannot list all regions leaves the safe point where it is.  The final dump has the archive,
-in addition to what the stores still have.
+An indeterminate transaction can be checked only against the records that it left. Therefore, once
+all locks below a new safe point are resolved, the commit records up to it are archived before the
+safe point advances. A round that cannot list every region does not advance the safe point. The
+final dump contains the archive as well as the data that remains in the stores.
 """
 
 from __future__ import annotations
@@ -34,13 +35,14 @@ ListAll = Callable[[], Awaitable[list[Part]]]
 
 @dataclass
 class GarbageTimes:
-    """When garbage is collected in a run, and how long its transactions may last.
+    """The garbage collection times of a run, and the resulting limit on transactions.
 
     Attributes:
-        life_s: the age at which versions are collected; 0: there are no periodic rounds.
-        fault_life_s: the same for the fault ``gc``; 0: the test does not have it.
-        limit_s: how long a transaction may last.
-        hold_s: how long a read at an older version protects that version; 0: it does not.
+        life_s: the age at which periodic rounds collect versions (0: no periodic rounds).
+        fault_life_s: the age at which the ``gc`` fault collects versions (0: the fault is not
+            used).
+        limit_s: the maximum duration of a transaction.
+        hold_s: how long a read at an older version protects that version (0: no protection).
     """
 
     life_s: float
@@ -50,20 +52,23 @@ class GarbageTimes:
 
     @property
     def any(self) -> bool:
-        """Whether the safe point ever moves."""
+        """Whether the safe point ever advances."""
         return bool(self.life_s or self.fault_life_s)
 
 
 def garbage_times(spec: TestSpec, op_timeout_s: float) -> GarbageTimes:
-    """The times that follow from ``gc-life-s``, ``txn-limit-s`` and the fault ``gc``.
+    """Derive the times from ``gc-life-s``, ``txn-limit-s`` and the ``gc`` fault.
 
     Raises:
-        RequestError: transactions may last longer than the versions that they read.
+        RequestError: a transaction could outlive the versions that it reads.
     """
     options = SessionOptions.of(spec)
     life_s, limit_s = options.gc_life_s or 0.0, options.txn_limit_s
     if life_s < 0 or (limit_s is not None and limit_s <= 0):
-        raise RequestError("gc-life-s must be 0 (never) or more, txn-limit-s more than 0")
+        raise RequestError(
+            "option gc-life-s must be at least 0 (0: never), and txn-limit-s must be "
+            "greater than 0"
+        )
     has_fault = "gc" in spec.nemesis or any(
         scheduled.f == "start-gc" for scheduled in spec.schedule
     )
@@ -77,11 +82,11 @@ def garbage_times(spec: TestSpec, op_timeout_s: float) -> GarbageTimes:
 
 
 class GarbageCollector:
-    """Runs rounds, one at a time, and archives what they delete.
+    """Runs garbage collection rounds one at a time, and archives the versions that they delete.
 
     Args:
-        client: the driver's own.
-        list_all: lists the content of every region, confirmed by its leader.
+        client: a client that only the collector uses.
+        list_all: returns the contents of every region, as confirmed by its leader.
     """
 
     def __init__(
@@ -102,11 +107,11 @@ class GarbageCollector:
 
     @property
     def probes(self) -> Mapping[str, int]:
-        """How often the changed path of each seeded bug of the driver ran."""
+        """How many times the code path of each seeded garbage collection bug ran."""
         return self._client.probes
 
     def start(self) -> None:
-        """Run periodic rounds from now on, if the test asks for them."""
+        """Start the periodic rounds, if the test has any."""
         if self._times.life_s and self._task is None:
             self._task = start_task(self._run())
 
@@ -117,16 +122,16 @@ class GarbageCollector:
             try:
                 await self.round(self._times.life_s)
             except Definite:
-                continue  # the next round collects it
+                continue  # the next round will catch up
 
     async def round(self, life_s: float = 0.0, *, force: bool = False) -> Mapping[str, Any]:
-        """One round now; JSON-able.
+        """Run one round now, and return a JSON-serializable summary.
 
-        ``force``: also collect versions that a running transaction may still need.  Its reads of
-        them are then refused, and never answered wrongly.
+        With ``force``, also collect versions that a running transaction may still need. Its reads
+        of those versions are then rejected, and never return wrong data.
 
         Raises:
-            Definite: some region or the placement driver did not answer.
+            Definite: a region or the placement driver did not respond.
         """
         async with self._round_lock:
             driver = self._driver_class(
@@ -154,27 +159,27 @@ class GarbageCollector:
                     self._archive.setdefault((record.key, record.commit_ts), record)
 
     def archive(self, part: Part) -> tuple[WriteRecord, ...] | None:
-        """The archived versions of a part's keys; None if no garbage is collected."""
+        """Return the archived versions of a part's keys, or None if garbage collection is off."""
         if not self._times.any:
             return None
         return tuple(record for (key, _), record in self._archive.items() if part.holds(key))
 
     async def safe_point(self) -> int:
-        """PD's safe point, which no replica has passed.
+        """Return PD's safe point. No replica has collected versions beyond it.
 
         Raises:
-            Definite: PD does not answer.
+            Definite: PD does not respond.
         """
         regions = self._client.regions
         try:
             reply = await regions.pd.ask(GetGcSafePoint(), regions.new_budget())
         except RetriesExhausted as error:
-            raise Definite(error.code, "no safe point") from None
+            raise Definite(error.code, "cannot get the safe point from PD") from None
         safe_point: int = reply.safe_point
         return safe_point
 
     async def close(self) -> None:
-        """End the rounds and the client."""
+        """Stop the periodic rounds, and close the client."""
         if self._task is not None:
             self._task.cancel()
             await asyncio.gather(self._task, return_exceptions=True)

@@ -1,12 +1,12 @@
-"""Measurements that experiments compare: the cost of old versions and of conflicts, and the load.
+"""Measurements for experiments: the cost of old versions, the cost of conflicts, and the load.
 
-A run with ``gc-life-s`` has these gauges.  With ``gc-life-s=0`` it keeps every version.
+A run that sets ``gc-life-s`` records the following gauges. ``gc-life-s=0`` keeps every version.
 
-    stored-bytes, stored-versions           of all replicas together, each second and at the end
+    stored-bytes, stored-versions           totals over all replicas, each second and at the end
     peak-stored-bytes                       the maximum of stored-bytes
-    refused-reads                           reads of old versions that had been collected
-    old-read-p50-ms, old-read-p99-ms        latency of the other reads of old versions
-    new-read-p50-ms, new-read-p99-ms        latency of reads of the newest versions
+    refused-reads                           reads of old versions that were already collected
+    old-read-p50-ms, old-read-p99-ms        latency of successful reads of old versions
+    new-read-p50-ms, new-read-p99-ms        latency of reads of the latest versions
 """
 
 from __future__ import annotations
@@ -34,11 +34,11 @@ Statuses = Mapping[str, Mapping[str, Any]]
 
 
 class Retention:
-    """Polls the stores, and measures the latency of reads.
+    """Samples the data size of the stores, and records the latency of reads.
 
     Args:
-        time_ns: since the test began.
-        read_statuses: the status of all nodes that answer.
+        time_ns: returns the time since the start of the test.
+        read_statuses: returns the status of every node that responds.
     """
 
     def __init__(
@@ -67,7 +67,7 @@ class Retention:
             await self._pacer.sleep(_SAMPLE_S)
 
     def record(self, statuses: Statuses) -> None:
-        """Record the size of the stores' data; a store that does not answer keeps its last value."""
+        """Record the data size of the stores. An unresponsive store keeps its previous value."""
         self._stored_sizes |= {
             name: status["stored"] for name, status in statuses.items() if "stored" in status
         }
@@ -78,15 +78,15 @@ class Retention:
         self._samples.append((self.time_ns(), bytes_, versions))
 
     def record_read(self, age: str, latency_ns: int) -> None:
-        """Record an answered read of an ``old`` or a ``new`` version."""
+        """Record a successful read of an ``old`` or a ``new`` version."""
         self._latencies_ns[age].append(latency_ns)
 
     def record_refusal(self) -> None:
-        """Record a read that was refused because its version may have been collected."""
+        """Record a read that was rejected because its version may have been collected."""
         self._refused_reads += 1
 
     def events(self) -> Iterator[Mapping[str, Any]]:
-        """All gauges, for ``events.jsonl``."""
+        """Yield all gauges as events for ``events.jsonl``."""
         for time_ns, bytes_, versions in self._samples:
             yield {"time_ns": time_ns, **_gauge("stored-bytes", bytes_)}
             yield {"time_ns": time_ns, **_gauge("stored-versions", versions)}
@@ -109,11 +109,11 @@ def _gauge(name: str, value: float) -> dict[str, Any]:
 
 
 class ReaderSession:
-    """A session whose reads are timed, and which may protect the versions that it reads.
+    """A session that times its reads, and optionally protects the versions that it reads.
 
     Args:
-        retention: records reads; None: not recorded.
-        holder: protects old versions from collection while they are read; None: unprotected.
+        retention: records the reads, unless it is None.
+        holder: protects old versions from garbage collection during a read, unless it is None.
     """
 
     def __init__(
@@ -154,10 +154,10 @@ BUCKET_MS = 100
 
 
 class Load:
-    """Counts the requests of all clients, per ``BUCKET_MS``.
+    """Counts the requests of all clients in buckets of ``BUCKET_MS``.
 
     Args:
-        time_ns: since the test began.
+        time_ns: returns the time since the start of the test.
     """
 
     def __init__(self, time_ns: Callable[[], int]) -> None:
@@ -171,7 +171,7 @@ class Load:
 
 
 class CountingCaller:
-    """A caller whose requests are counted."""
+    """A caller that counts its requests."""
 
     def __init__(self, inner: Caller, load: Load) -> None:
         self._inner = inner
@@ -184,7 +184,7 @@ class CountingCaller:
 
 
 def conflict_gauges(clients: Iterable[object]) -> Sequence[dict[str, Any]]:
-    """The cost of conflicts, summed over all clients; empty if there was no transaction."""
+    """Return the cost of conflicts summed over all clients, or nothing if no transaction ran."""
     tallies = [client.conflict_stats for client in clients if isinstance(client, TxnClient)]
     spent_ns = sum(tally.spent_ns for tally in tallies)
     if not spent_ns:

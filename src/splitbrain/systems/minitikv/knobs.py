@@ -1,8 +1,8 @@
-"""Settings that a run draws from its seed, to reach rare states.
+"""Settings that a run draws from its seed, in order to reach rare states.
 
-The correct cluster is valid with all of them.  An explicit option overrides the draw.  *Knobs* are
-drawn by every simulated run, and are not shown; *options* are drawn by runs with ``--nemesis all``,
-and many more by those of a hunt, which show them.
+A cluster without seeded bugs must be valid with any of them. An explicit option overrides the drawn
+value. Every simulated run draws *knobs*, which are not displayed. Runs with ``--nemesis all`` draw
+*options*, and the runs of a hunt draw many more. Drawn options are displayed.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from splitbrain.systems.minitikv.node_roles import RoleOptions, has_pd
 from splitbrain.systems.minitikv.options import PdOptions, SessionOptions, StoreOptions
 
 _ODD_SHARE = 0.25
-"""The share of runs in which a knob differs from its default."""
+"""The fraction of runs in which a knob differs from its default."""
 
 _CHOICES: Mapping[str, tuple[Any, ...]] = {
     "entries-per-append": (1, 2, 8),
@@ -34,10 +34,10 @@ _CHOICES: Mapping[str, tuple[Any, ...]] = {
 
 
 def drawn_knobs(spec: TestSpec) -> Mapping[str, Any]:
-    """The knobs of a run, drawn from its seed independently of each other.
+    """Draw the knobs of a run from its seed, independently of each other.
 
-    With distant sites, or without pre-votes, the election timeout is never fixed: all stores would
-    become candidates at once, again and again, before any request for votes arrives.
+    With distant sites or without pre-votes, the election timeout stays randomized. Otherwise all
+    stores would repeatedly become candidates at the same time, before any vote request arrives.
 
     >>> drawn_knobs(TestSpec(workload="append", seed=10))
     {'election-timeouts': '*=1.5'}
@@ -60,7 +60,7 @@ _OPTIONS: Mapping[str, tuple[Scalar, ...]] = {
     "lease-reads": (False, True),
 }
 _OP_TIMEOUT_T = (0.75, 2.0)
-"""How long a client waits for one operation on a raw key, in election timeouts."""
+"""Choices for the timeout of an operation on a raw key, in election timeouts."""
 _TXN_OPTIONS: Mapping[str, tuple[Scalar, ...]] = {
     "txn-mode": ("optimistic", "both"),
     "commit-path": ("2pc", "parallel", "async", "1pc"),
@@ -72,20 +72,21 @@ _SLOW_STORES: Mapping[str, tuple[int, ...]] = {
     "slow-disks": (10, 50),
 }
 _VERY_SLOW_MS = 100
-"""A transaction waits several times for a store that applies so slowly: with the default timeout of 2 T
-one operation in twenty would time out without any fault."""
+"""At this delay, the operation timeout is raised. A transaction waits for the slow store several
+times, so with the default of 2 T, one operation in twenty would time out without any fault.
+"""
 _SLOW_OP_TIMEOUT_T = 4.0
 _SITES_LOCK_TTL_MS = 1000
 _REPLICAS = 3
-"""With this many replicas there are stores left to which a region can move."""
+"""Few enough replicas to leave free stores to which a region can move."""
 
 
 def drawn_options(
     spec: TestSpec, stores: Sequence[str], election_s: float = 1.0
 ) -> Mapping[str, Scalar]:
-    """The options of a run under all faults; one of them makes a store apply or sync slowly.
+    """Draw the options of a run with ``--nemesis all``. One store always applies or syncs slowly.
 
-    Leases serve no reads where clocks may drift further than they allow.
+    Lease reads are disabled if clocks may drift beyond the lease's bound.
 
     >>> stores = ("n1", "n2", "n3", "n4", "n5")
     >>> drawn = StoreOptions.of(drawn_options(TestSpec(workload="register", seed=1), stores))
@@ -107,7 +108,7 @@ def drawn_options(
         timeout_t = choices.choice("op-timeout", _OP_TIMEOUT_T)
         options |= _op_timeout(timeout_t * election_s)
     lock_ttl_ms = SessionOptions.of(options).lock_ttl_ms
-    if spec.topology and lock_ttl_ms:  # a commit goes from site to site several times
+    if spec.topology and lock_ttl_ms:  # a commit needs several round trips between sites
         options |= SessionOptions.named(lock_ttl_ms=max(_SITES_LOCK_TTL_MS, int(lock_ttl_ms)))
     if has_pd(spec) and len(stores) - RoleOptions.of(spec).spares > _REPLICAS:
         options |= PdOptions.named(replicas=_REPLICAS)
@@ -147,8 +148,9 @@ _WORLD_OP_TIMEOUT_T: Mapping[str, tuple[float, ...]] = {
     "kv": (0.3, 0.5, 0.5, 0.5, 2.0),
     "txn": (0.75, 2.0, 2.0),
 }
-"""How long clients wait, in election timeouts.  With long timeouts they all wait for a leader that is
-cut off, and then nobody sees what it answers while there is another leader."""
+"""Choices for the operation timeout, in election timeouts. With long timeouts, all clients block on
+a partitioned leader, so none of them reads from it after a new leader is elected.
+"""
 _WORLD_DRIVEN: Mapping[str, tuple[Scalar | None, ...]] = {
     "regions": (1, 2, 3, 3, 6),
     "split-keys": (None, None, 10, 50),
@@ -163,7 +165,7 @@ _WORLD_DRIVEN: Mapping[str, tuple[Scalar | None, ...]] = {
     "store-down-s": (10.0, 60.0),
 }
 _SPARE_STORES_MIN = 4
-"""With at least this many stores, one may be a spare that joins later."""
+"""The minimum number of stores for which one may be a spare that joins later."""
 _WORLD_TXN: Mapping[str, tuple[Scalar | None, ...]] = {
     "pd": (None, None, None, "apart"),
     "read-from": ("leader", "leader", "follower", "closest"),
@@ -181,9 +183,9 @@ _WORLD_TXN: Mapping[str, tuple[Scalar | None, ...]] = {
 def world_options(
     spec: TestSpec, stores: Sequence[str], choices: Choices, scale: float
 ) -> Mapping[str, Scalar]:
-    """The options of a run of a hunt: everything that a run may vary inside the fault model.
+    """Draw the options of a hunt's run, which vary everything within the fault model.
 
-    ``scale`` is the default of that option.
+    ``scale`` is the default value of the option ``scale``.
     """
     transactional = spec.vocabulary == "txn"
     table = {**_WORLD, **(_WORLD_TXN if transactional else _WORLD_RAW)}
@@ -209,21 +211,23 @@ def world_options(
         if spares:
             options |= RoleOptions.named(spares=spares)
     elif len(stores) > _REPLICAS and choices.choice("few-founders", (False, False, True)):
-        # The fault ``change-members`` lets the other stores join.
+        # The ``change-members`` fault adds the other stores later.
         options |= StoreOptions.named(first_stores=",".join(stores[:_REPLICAS]))
-    # With fixed timeouts the same nodes win elections again and again, with the entries that they had.
+    # With fixed timeouts, the same nodes win elections repeatedly, and bring back their old
+    # entries.
     quickest = choices.choice("quickest-store", (None, None, None, *range(len(stores))))
     if quickest is not None:
         stores_by_rank = (*stores[quickest:], *stores[:quickest])
         timeouts = (f"{store}={1 + rank / 2:g}" for rank, store in enumerate(stores_by_rank))
         options |= StoreOptions.named(election_timeouts=",".join(timeouts))
-    # At most one of a slow applier and a slow disk: with both, few operations would finish.
+    # Choose a slow applier or a slow disk, but not both, or few operations would finish.
     option = choices.choice("slow-store", ("", *_SLOW_STORES))
-    if option and len(stores) >= _REPLICAS:  # with fewer stores every majority would include it
+    if option and len(stores) >= _REPLICAS:  # otherwise every majority includes the slow store
         store_delays = tuple(f"{store}={ms}" for store in stores for ms in _SLOW_STORES[option])
         options[option] = choices.choice(option, store_delays)
         if transactional and PdOptions.of(options).replicas < _REPLICAS:
-            # Its regions wait for it at each write: with a short timeout none would ever succeed.
+            # Every write to its regions waits for the slow store, so a short timeout would always
+            # expire.
             longest_t = max(_WORLD_OP_TIMEOUT_T["txn"])
             options |= _op_timeout(longest_t * config.election_timeout_s)
     return {name: value for name, value in options.items() if value is not None}

@@ -1,12 +1,12 @@
-"""Which of a test's nodes are stores, and which have a member of the placement driver.
+"""Decides which nodes of a test run a store, and which run a placement driver (PD) member.
 
-``--option pd=beside`` (the default): all nodes are stores, and the first three of them have a member in
-the same process, or the first one if there are fewer.  ``pd=apart``: the last three nodes have a member
-and nothing else, so that a fault hits either a store or a member.  If a test gives only the number of
-its nodes, these are called pd1, pd2 and pd3, and come in addition to that number.
+With ``--option pd=beside`` (the default), every node runs a store. The first three nodes also run a
+PD member in the same process; with fewer than three nodes, only the first one does. With
+``pd=apart``, the last three nodes run only a PD member, so that a fault hits either a store or a
+member. If the test specifies only a node count, these are three extra nodes named pd1, pd2 and pd3.
 
-Workloads on raw keys have no placement driver, and one region on all stores, unless the option ``pd``
-is given: then they have the same as transactions.
+By default, workloads on raw keys use no placement driver, and have one region on all stores. If the
+option ``pd`` is given, they use the same layout as transactional workloads.
 
     >>> options = {"pd": "apart"}
     >>> spec = TestSpec(workload="append", nodes=("n1", "n2", *MEMBERS), options=options)
@@ -30,17 +30,20 @@ ZONE = "zone"
 """The label by which PD spreads the replicas of a region over sites."""
 
 MEMBERS = ("pd1", "pd2", "pd3")
-"""Names of the nodes that have only a member."""
+"""The names of the nodes that run only a PD member."""
 
 
 class RoleOptions(Options, owner="minitikv"):
     pd: Literal["beside", "apart"] | None = option(
         None,
-        "Where the placement driver runs: beside the first stores, or apart on the nodes pd1, pd2 "
-        "and pd3. Workloads on raw keys have a placement driver only if this option is given.",
+        "Where the placement driver runs: in the processes of the first stores (beside), or "
+        "on the extra nodes pd1, pd2 and pd3 (apart). Workloads on raw keys have a "
+        "placement driver only if this option is set.",
     )
     spares: int = option(
-        0, "Number of stores, the last of --nodes, that start only when a fault adds them."
+        0,
+        "Number of spare stores. These are the last stores of --nodes, and start only when "
+        "a fault adds them.",
     )
 
 
@@ -50,31 +53,32 @@ def has_pd(spec: TestSpec) -> bool:
 
 
 def has_pd_nodes(spec: TestSpec) -> bool:
-    """Whether the members of the placement driver have nodes of their own."""
+    """Whether the PD members run on dedicated nodes."""
     return RoleOptions.of(spec).pd == "apart"
 
 
 def check_roles(spec: TestSpec) -> None:
-    """Refuse impossible values of ``pd`` and ``spares``.
+    """Reject invalid values of the options ``pd`` and ``spares``.
 
     Raises:
         RequestError: the option ``pd`` leaves no node for a store.
-        Unsupported: spare stores without a placement driver that could use them.
+        Unsupported: there are spare stores, but no placement driver to use them.
     """
     if has_pd_nodes(spec) and len(spec.nodes) <= len(MEMBERS):
         raise RequestError(
-            f"option pd=apart takes the last {len(MEMBERS)} of {len(spec.nodes)} nodes; name more"
+            f"option pd=apart uses the last {len(MEMBERS)} nodes for the placement driver, "
+            f"but there are only {len(spec.nodes)}. Add a node for at least one store."
         )
     spares = spares_of(spec)
     if spares and not has_pd(spec):
         raise Unsupported(
-            f"option spares={len(spares)}: minitikv under the workload {spec.workload!r} has no "
-            "placement driver by default; give it one by --option pd=beside"
+            f"option spares={len(spares)} requires a placement driver, which the workload "
+            f"{spec.workload!r} does not use by default. Add --option pd=beside."
         )
 
 
 def labels_of(spec: TestSpec, node: str) -> tuple[tuple[str, str], ...]:
-    """The labels of a node, and of clients beside it; none without a topology."""
+    """Return the labels of a node and its clients, which are empty without a topology."""
     site = site_of(spec, node)
     return ((ZONE, site),) if site else ()
 
@@ -84,7 +88,7 @@ def stores_of(spec: TestSpec) -> tuple[str, ...]:
 
 
 def spares_of(spec: TestSpec) -> tuple[str, ...]:
-    """The last stores, which do not start before a fault needs them.
+    """Return the spare stores, which start only when a fault needs them.
 
     Raises:
         RequestError: the option ``spares`` is out of range.
@@ -92,24 +96,24 @@ def spares_of(spec: TestSpec) -> tuple[str, ...]:
     stores, count = stores_of(spec), RoleOptions.of(spec).spares
     if not 0 <= count < len(stores):
         raise RequestError(
-            f"option spares={count!r} must be a number below {len(stores)}, the number of "
-            "stores"
+            f"invalid value {count!r} for option spares: expected fewer than the number of "
+            f"stores ({len(stores)})"
         )
     return stores[len(stores) - count :]
 
 
 def replicas_of(spec: TestSpec, stores: int) -> int:
-    """How many replicas each region has if the cluster starts with that many stores.
+    """Return the number of replicas per region for a cluster that starts with ``stores`` stores.
 
-    By default there is one in each of three sites, or else five, but always an odd number that is not
-    larger than ``stores``.
+    The default is three with a topology (one per site), and five otherwise. It is reduced if
+    necessary to the largest odd number that does not exceed ``stores``.
     """
     default = min(3 if spec.topology else 5, stores - 1 + stores % 2)
     return int(PdOptions.of(spec, replicas=default).replicas)
 
 
 def members_of(spec: TestSpec) -> tuple[str, ...]:
-    """The nodes that have a member, if there is a placement driver."""
+    """Return the nodes that run a PD member, assuming that there is a placement driver."""
     if has_pd_nodes(spec):
         return spec.nodes[-len(MEMBERS) :]
     return spec.nodes[: 3 if len(spec.nodes) >= 3 else 1]

@@ -1,4 +1,4 @@
-"""What the image of the operator contains."""
+"""Defines the container image of the Kubernetes operator."""
 
 from splitbrain.substrates.package_tree import OPERATOR
 from splitbrain.substrates.wheels import Variant

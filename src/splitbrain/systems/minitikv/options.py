@@ -1,7 +1,8 @@
 """The options of minitikv's stores, placement driver and clients.
 
-The configurations in ``cluster`` declare the options of stores and of the placement driver, because a
-node must run without the tester.  ``node_roles`` has those that decide what each node runs.
+The store and placement driver options are declared by the configuration classes in ``cluster``,
+because a node must be able to run without the tester. The options that decide what each node runs
+are in ``node_roles``.
 """
 
 from __future__ import annotations
@@ -23,12 +24,12 @@ from splitbrain.errors import RequestError
 
 
 def _options_class(config_class: type[msgspec.Struct], owner: str, **defaults: Any) -> Any:
-    """An ``Options`` class for the knobs of a configuration.  Lists and mappings are text in it."""
+    """Build an ``Options`` class from a configuration's knobs. Lists and mappings become strings."""
     types = get_type_hints(config_class)
     defaults = {f.name: f.default for f in msgspec.structs.fields(config_class)} | defaults
     annotations, declarations = {}, {}
     for name, knob in knobs_of(config_class).items():
-        if hasattr(TestbedOptions, name):  # every system has it
+        if hasattr(TestbedOptions, name):  # already declared for all systems
             continue
         is_scalar = types[name] in (bool, int, float)
         annotations[name] = types[name] if is_scalar else str
@@ -48,14 +49,14 @@ PdOptions = _options_class(PdConfig, "minitikv placement driver", replicas=None)
 class TxnClientOptions(Options, owner="minitikv and tikv clients"):
     lock_ttl_ms: float | None = option(
         None,
-        "Milliseconds after which the locks of an unresponsive client expire (by default half of "
-        "op-timeout on minitikv, and 3000 on tikv).",
+        "Milliseconds after which the locks of an unresponsive client expire. The default "
+        "is half of op-timeout on minitikv, and 3000 on tikv.",
         between=(1, math.inf),
     )
     txn_limit_s: float | None = option(
         None,
-        "Maximum duration of a transaction in seconds, which must be below gc-life-s (by default "
-        "30, or two thirds of gc-life-s if that is less).",
+        "Maximum duration of a transaction in seconds, which must be less than gc-life-s. "
+        "The default is 30, or two thirds of gc-life-s if that is less.",
         between=(0, math.inf),
     )
 
@@ -63,23 +64,26 @@ class TxnClientOptions(Options, owner="minitikv and tikv clients"):
 class SessionOptions(TxnClientOptions, owner="minitikv clients"):
     route: Literal["bound", "always", "leader-cache"] = option(
         "bound",
-        "When a client of raw keys tries its own store first: again after each election timeout "
-        "(bound), for every operation (always), or only after an error (leader-cache).",
+        "When a raw-key client sends a request to its own store instead of the cached "
+        "leader: once per election timeout (bound), for every operation (always), or only "
+        "after an error (leader-cache).",
     )
     requests: Literal["single", "varied"] = option(
         "single",
-        "Whether clients request single keys only, or also batches and ranges (varied).",
+        "Whether clients send only single-key requests (single), or also batch and range "
+        "requests (varied).",
     )
     share_client: bool = option(
-        False, "The sessions of a node share one client, like the threads of a program."
+        False, "Let the sessions of a node share one client, like the threads of a program."
     )
     conflict_retries: int = option(
         0, "Number of times that a transaction is retried after a conflict.", between=(0, 1000)
     )
     safe_window_ms: int = option(
         SAFE_WINDOW_MS,
-        "Milliseconds by which the timestamp of an async or one-phase commit may be ahead of the "
-        "oracle. Beyond that, the commit takes two phases.",
+        "Maximum number of milliseconds by which the timestamp of an async or one-phase "
+        "commit may be ahead of the timestamp oracle. Beyond this limit, the client falls "
+        "back to two-phase commit.",
         between=(0, 3_600_000),
     )
     gc_life_s: float | None = option(
@@ -95,38 +99,39 @@ class SessionOptions(TxnClientOptions, owner="minitikv clients"):
 class ResilienceOptions(Options, owner="minitikv clients"):
     retry: str | None = option(
         None,
-        "Retry policy of clients. By default each kind of error has its own delays.",
+        "Retry policy of clients. By default, the delays depend on the kind of error.",
         one_of=tuple(RETRIES),
     )
     retry_tries: int | None = option(
         None,
-        "Maximum number of attempts per operation (0: until its timeout).",
+        "Maximum number of attempts per operation (0: retry until the operation times out).",
         between=(0, 1000),
     )
     retry_base_s: float | None = option(
         None, "Seconds before the first retry.", between=(0.0, 60.0)
     )
     retry_cap_s: float | None = option(
-        None, "Longest delay between retries, in seconds.", between=(0.0, 600.0)
+        None, "Maximum delay between retries, in seconds.", between=(0.0, 600.0)
     )
     call_timeout: float | None = option(
         None,
-        "Seconds that a client waits for one response (by default a quarter of op-timeout).",
+        "Seconds that a client waits for one response. The default is a quarter of op-timeout.",
         between=(0.001, MOST),
     )
     breaker: Literal["in-a-row", "share", "none"] = option(
         "in-a-row",
-        "What opens a transaction client's circuit breaker for a store: 5 failures in a row, or a "
-        "share of failures among the last 10 responses.",
+        "When a transaction client opens the circuit breaker for a store: after 5 "
+        "consecutive failures (in-a-row), when the fraction of failures among the last 10 "
+        "responses reaches breaker-share (share), or never (none).",
     )
     breaker_share: float = option(
         0.5,
-        "With breaker=share, the share of failures that opens a circuit breaker.",
+        "Fraction of failed responses that opens a circuit breaker, with breaker=share.",
         between=(0.1, 1.0),
     )
     breaker_open_s: float = option(
         0.3,
-        "Seconds that a circuit breaker stays open before one request tries the store again.",
+        "Seconds that a circuit breaker stays open before it lets one trial request through.",
         between=(0.0, 3600.0),
     )
     health_s: float = option(
@@ -138,12 +143,12 @@ class ResilienceOptions(Options, owner="minitikv clients"):
         "turns", "How a transaction chooses among the replicas that read-from allows."
     )
     balancer_weights: str = option(
-        "", "With balancer=weighted, the weights of the stores, such as n1=5,n2=1."
+        "", "Weights of the stores for balancer=weighted, such as n1=5,n2=1."
     )
 
     @property
     def retry_policy(self) -> Policy:
-        """The policy that ``retry`` names, with the fields that the other options change."""
+        """The policy selected by ``retry``, with the overrides from the other retry options."""
         changes = {
             "tries_max": self.retry_tries,
             "base_s": self.retry_base_s,
@@ -159,7 +164,7 @@ class ResilienceOptions(Options, owner="minitikv clients"):
         return numbers_by_node("balancer-weights", self.balancer_weights)
 
     def client_fields(self) -> dict[str, Any]:
-        """The fields of ``ClientOptions`` that these options set."""
+        """Return the fields of ``ClientOptions`` that these options set."""
         trip = Trip(
             in_a_row=5 if self.breaker == "in-a-row" else 0,
             share=self.breaker_share if self.breaker == "share" else 0.0,
@@ -182,32 +187,39 @@ _TRANSACTION_OPTIONS = (
 
 
 def check_client_options(spec: TestSpec, op_timeout_s: float) -> None:
-    """Reject (RequestError) options that contradict each other, or have no effect."""
+    """Raise RequestError for options that contradict each other or have no effect."""
     for name, value in spec.options.items():
         if name in _GC_OPTIONS and spec.vocabulary != "txn":
             raise RequestError(
-                f"option {name}: {spec.workload} works on raw keys, which have no older versions"
+                f"option {name} does not apply to the workload {spec.workload}, whose raw "
+                "keys have no older versions"
             )
         if conflict := _conflict(name, spec, op_timeout_s):
-            raise RequestError(f"option {name}={value}: {conflict}")
+            raise RequestError(f"cannot use option {name}={value}: {conflict}")
 
 
 def _conflict(name: str, spec: TestSpec, op_timeout_s: float) -> str:
-    """Why a given option conflicts with another one or the workload; empty if it does not."""
+    """Describe how an option conflicts with another option or with the workload, or return ""."""
     options = ResilienceOptions.of(spec)
     if name in _TRANSACTION_OPTIONS and spec.vocabulary != "txn":
-        return f"{spec.workload} works on raw keys; {name.split('-')[0]} is for transactions"
+        return (
+            f"the {name.split('-')[0]} options apply only to transactions, but the workload "
+            f"{spec.workload} uses raw keys"
+        )
     if name == "call-timeout" and (options.call_timeout or 0) > op_timeout_s:
-        return f"an operation ends after {op_timeout_s:g} s (op-timeout)"
+        return f"it exceeds op-timeout, which is {op_timeout_s:g} s"
     if name.startswith("retry-"):
         return _retry_conflict(name, options)
     if name == "breaker-share" and options.breaker != "share":
-        return f"that is for breaker=share, and it is {options.breaker}"
+        return f"it requires breaker=share, but breaker is {options.breaker}"
     breaker_times = {"breaker-open-s": options.breaker_open_s, "health-s": options.health_s}
     if options.breaker == "none" and breaker_times.get(name):
-        return "with breaker=none no store is ever avoided"
+        return "it has no effect with breaker=none"
     if name == "balancer" and ConsistencyOptions.of(spec).read_from == "leader":
-        return "only the leader is read from; choose others by read-from, such as follower"
+        return (
+            "it has no effect when all reads go to the leader. Set read-from to another "
+            "value, such as follower."
+        )
     if name == "balancer-weights":
         return _weights_conflict(options, spec.nodes)
     return ""
@@ -216,18 +228,18 @@ def _conflict(name: str, spec: TestSpec, op_timeout_s: float) -> str:
 def _retry_conflict(name: str, options: ResilienceOptions) -> str:
     policy = options.retry_policy
     if options.retry == "none" and not (name == "retry-tries" and policy.tries_max == 1):
-        return "with retry=none nothing is retried"
+        return "it has no effect with retry=none"
     first_s, longest_s = policy.base_s, policy.cap_s
     if first_s is not None and longest_s is not None and first_s > longest_s:
-        return f"the first delay ({first_s:g} s) is longer than the longest ({longest_s:g} s)"
+        return f"the first delay ({first_s:g} s) exceeds the maximum delay ({longest_s:g} s)"
     return ""
 
 
 def _weights_conflict(options: ResilienceOptions, nodes: tuple[str, ...]) -> str:
     if options.balancer != "weighted":
-        return "weights are for balancer=weighted"
+        return "it requires balancer=weighted"
     if unknown_nodes := [node for node in options.weights if node not in nodes]:
-        return f"no node {unknown_nodes[0]}; known: {', '.join(nodes)}"
+        return f"unknown node {unknown_nodes[0]}; the nodes are {', '.join(nodes)}"
     if not all(0 < weight <= MOST for weight in options.weights.values()):
-        return "a weight is a number above 0"
+        return "each weight must be a positive number"
     return ""

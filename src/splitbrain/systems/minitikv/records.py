@@ -1,4 +1,4 @@
-"""The content of the regions, as their leaders store it, for checkers of internal invariants."""
+"""Reads the stored contents of regions from their leaders, for checks of internal invariants."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ _STATUS_TIMEOUT_S = 1.0
 
 
 class Records:
-    """The records of one cluster."""
+    """Reads the records of one cluster."""
 
     def __init__(
         self,
@@ -32,7 +32,7 @@ class Records:
         self._timeout_s = timeout_s
 
     async def all(self) -> list[Part]:
-        """The content of all regions with a leader; a silent store counts as a follower."""
+        """Return the contents of all regions that have a leader. Unresponsive stores are skipped."""
 
         async def parts_led_by(node: str) -> list[Part]:
             try:
@@ -44,10 +44,11 @@ class Records:
         return [part for store_parts in parts_by_store for part in store_parts]
 
     async def led_by(self, node: str) -> list[Part]:
-        """The content of the regions that ``node`` leads, confirmed by a majority.
+        """Return the contents of the regions that ``node`` leads, confirmed by a majority.
 
         Raises:
-            Definite: no-dump; it is down or recovering, or has lost the leadership of a region.
+            Definite: the node is down or recovering, or has lost the leadership of a region
+                (``no-dump``).
         """
         if self._testbed.node(node).state().status == "new":  # a spare that was not started
             return []
@@ -74,12 +75,12 @@ class Records:
 
 
 def _key_text(key: bytes) -> str:
-    """A key as text, even if another client wrote it."""
+    """Decode a key, escaping any non-UTF-8 bytes that another client wrote."""
     return key.decode(errors="backslashreplace")
 
 
 def part_of(region: int, reply: ListRecordsReply) -> Part:
-    """The content of a region, as in a dump."""
+    """Convert a region's records to the format of a dump."""
     locks = (
         LockRecord(
             key=_key_text(entry.lock.key),
@@ -107,7 +108,7 @@ def part_of(region: int, reply: ListRecordsReply) -> Part:
     )
     return Part(
         region=region,
-        # Other clients may split regions at any bytes, and latin-1 text has the order of bytes.
+        # Other clients may split regions at arbitrary bytes. Latin-1 preserves the byte order.
         start=reply.start.decode("latin-1"),
         end=reply.end.decode("latin-1"),
         applied=reply.applied,

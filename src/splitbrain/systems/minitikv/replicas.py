@@ -1,9 +1,10 @@
-"""Compares the replicas of each region of a running minitikv, see ``cluster.store.hashes``.
+"""Compares the replicas of each region of a running minitikv. See ``cluster.store.hashes``.
 
-The leader of each region starts a check.  Then every replica returns the root of its hash tree at
-that log entry.  If roots differ, only the unequal branches are followed, and their items compared.
+The leader of each region starts a check by proposing a log entry. Every replica then returns the
+root of its hash tree at that entry. If the roots differ, the check descends into the differing
+branches and compares their items.
 
-The check can also wait until every region has recovered from the faults of the test.
+The check can also wait until every region has recovered from the test's faults.
 """
 
 from __future__ import annotations
@@ -21,25 +22,28 @@ DIFFERENCES_MAX = 50
 TEXT_MAX = 100
 _REQUEST_TIMEOUT_S = 1.0
 _GROWTH = 0.2
-"""A growing interval is this share of the time waited so far."""
+"""With ``growing``, the polling interval is this fraction of the time waited so far."""
 
 Nodes = Mapping[str, Mapping[str, Any]]
-"""One node of the hash tree of each replica, by the store's name."""
+"""The same hash tree node from each replica, by store name."""
 
 
 class ReplicaCheck:
-    """One check of all regions.
+    """One comparison of the replicas of all regions.
 
     Args:
-        nodes: names of the stores, by their ids.
+        nodes: the names of the stores, in the order of their ids.
         limit_s: how long to wait for replicas.
         poll_s: the interval between requests.
-        growing: the interval grows with the time waited, because replicas may be down for long.
-        recovery: wait until each region has recovered, for half of the time, and report what is
+        growing: increase the interval over time, because replicas may be down for a long time.
+        recovery: wait up to half of ``limit_s`` for every region to recover, and report what is
             unfinished.
-        target_replicas: how many a placement driver keeps of each region; 0: there is no driver.
-        allocates_ids: whether the placement driver allocates ids; None: there is no driver.
-        safe_point: up to which replicas may have collected garbage; None: none is collected.
+        target_replicas: the number of replicas per region that the placement driver maintains, or 0
+            without a placement driver.
+        allocates_ids: returns whether the placement driver can allocate ids. None without a
+            placement driver.
+        safe_point: returns the timestamp up to which replicas may have collected garbage. None if
+            garbage collection is off.
     """
 
     def __init__(
@@ -68,12 +72,19 @@ class ReplicaCheck:
         self._half_ns = (self._start_ns + self._end_ns) // 2
 
     async def run(self) -> list[dict[str, Any]]:
-        """The results for all regions that a store knows, by number.
+        """Return a result for every region that any store reports, in the order of region ids.
 
-        ``region``, its number; ``index`` of the entry; ``roots`` by node; ``skipped``, the replicas
-        without a tree, with a reason; ``keys``, the largest number of keys in a replica; ``diff``, if
-        roots differ: column, key, version, and the value ``held`` by each replica; ``more``, the number
-        of differences left out; ``unfinished``, with ``recovery``: what the region still has to do.
+        Each result has these keys:
+
+        - ``region``: the id of the region.
+        - ``index``: the log index at which the replicas were compared.
+        - ``roots``: the root hash of each replica, by node.
+        - ``skipped``: the replicas that have no hash tree, each with the reason.
+        - ``keys``: the largest number of keys in a replica.
+        - ``diff``: if the roots differ, the column, key and version of each difference, and the
+          value ``held`` by each replica.
+        - ``more``: the number of differences that were omitted from ``diff``.
+        - ``unfinished``: with ``recovery``, the ways in which the region has not recovered.
         """
         while True:
             replicas = await self._replica_statuses()
@@ -93,7 +104,7 @@ class ReplicaCheck:
             and self._allocates_ids
             and not await self._allocates_ids()
         ):
-            problem = "cannot be split, as the placement driver gives no ids"
+            problem = "cannot be split, because the placement driver does not allocate ids"
             steps.setdefault(min(leaders), []).append(problem)
         safe_point = 0 if self._safe_point is None else await self._safe_point()
         checks = [
@@ -109,7 +120,7 @@ class ReplicaCheck:
         ]
 
     async def _ask(self, node: str, verb: str, **arguments: Any) -> Mapping[str, Any]:
-        """The reply; empty if the store is down, or has no such peer."""
+        """Send a control request. The reply is empty if the store is down or has no such peer."""
         try:
             return await self._testbed.node(node).control(
                 verb, arguments, timeout_s=_REQUEST_TIMEOUT_S
@@ -167,7 +178,7 @@ class ReplicaCheck:
     async def _roots(
         self, nodes: Sequence[str], entry: Mapping[str, Any]
     ) -> dict[str, Mapping[str, Any]]:
-        """Each replica's root, once all have applied the entry or the time is up."""
+        """Return each replica's root, once all have applied the entry or the time limit is reached."""
         while True:
             requests = (self._ask(node, "hash-node", **entry) for node in nodes)
             roots = dict(zip(nodes, await asyncio.gather(*requests), strict=True))
@@ -178,7 +189,7 @@ class ReplicaCheck:
     async def _find_differences(
         self, entry: Mapping[str, Any], path: str, nodes: Nodes
     ) -> list[dict[str, Any]]:
-        """The differences below ``path``; not many more than are reported."""
+        """Return the differences below ``path``, stopping soon after ``DIFFERENCES_MAX``."""
         if all(node["below"] <= len(node["items"]) for node in nodes.values()):
             return differences(nodes)
         diffs: list[dict[str, Any]] = []
@@ -197,7 +208,7 @@ class ReplicaCheck:
                 for node, answer in answers.items()
                 if answer.get("state") == "hashed"
             }
-            # With fewer, a store has died meanwhile, and only the roots can be compared.
+            # If fewer replicas respond, a store has died, and only the roots can be compared.
             if len(children) > 1:
                 diffs += await self._find_differences(entry, child_path, children)
         return diffs
@@ -207,9 +218,9 @@ class ReplicaCheck:
 
 
 def differences(nodes: Nodes) -> list[dict[str, Any]]:
-    """Column, key, version and the values of all replicas, where these differ.
+    """Return the column, key, version and values of each item that differs between the replicas.
 
-    ``nodes``: one node of each replica's tree, with its items.
+    ``nodes`` has the same tree node from each replica, including its items.
     """
     values_by_item: dict[tuple[int, str], dict[str, str]] = {}
     for node, tree in nodes.items():
@@ -232,7 +243,7 @@ def differences(nodes: Nodes) -> list[dict[str, Any]]:
 
 
 def _key_and_version(column: Column, stored_key: bytes) -> tuple[str, int]:
-    """The user's key, and the timestamp of the version (0: it has none)."""
+    """Return the user's key and the timestamp of its version, which is 0 if it has none."""
     version = 0
     key = stored_key
     try:
@@ -270,14 +281,14 @@ def _text(data: bytes) -> str:
 # -- whether each region has recovered from the faults -----------------------------------------
 
 ReplicaStatuses = Mapping[str, Sequence[Mapping[str, Any]]]
-"""The status of each replica on each store that answers."""
+"""The statuses of the replicas on each store that responds."""
 
 
 def leaders_of(replicas: ReplicaStatuses) -> dict[int, Mapping[str, Any]]:
-    """The status of each region from its leader, of the latest epoch; empty without a leader.
+    """Return the status of each region from its leader with the latest epoch, or {} if it has none.
 
-    A replica without an epoch still waits for its first snapshot.  If no other replica knows its
-    region, the region no longer exists, and had removed that replica before.
+    A replica without an epoch is still waiting for its first snapshot. If no other replica reports
+    its region, the region removed that replica and then ceased to exist.
 
     >>> leaders_of({"n1": [{"id": 7, "role": "follower", "epoch": [1, 1]}], "n2": [{"id": 8}]})
     {7: {}}
@@ -297,19 +308,21 @@ def leaders_of(replicas: ReplicaStatuses) -> dict[int, Mapping[str, Any]]:
 def unfinished_steps(
     leaders: Mapping[int, Mapping[str, Any]], replicas: ReplicaStatuses, target_replicas: int
 ) -> dict[int, list[str]]:
-    """By region, what must still happen until it is as safe as before the faults.
+    """Describe, for each region, the ways in which it has not yet recovered from the faults.
 
     Args:
-        replicas: one that was removed before its first snapshot came has no
-            epoch: it has no data, and knows no other replica that could tell it.
-        target_replicas: how many a placement driver keeps of each region; 0: there is no driver.
+        replicas: the statuses of all replicas. A replica that was removed before its first snapshot
+            arrived has no epoch. It is ignored, because it has no data and cannot learn of its
+            removal.
+        target_replicas: the number of replicas per region that the placement driver maintains, or 0
+            without a placement driver.
 
     >>> peers = [[1, 1, "voter"], [2, 2, "learner"]]
     >>> region = {"id": 7, "peer": 1, "role": "leader", "peers": peers}
     >>> unfinished_steps({7: region}, {"n1": [region], "n2": [], "n3": []}, target_replicas=3)
     {7: ['has 1 of 3 voters', 'has a learner']}
     >>> unfinished_steps({7: {**region, "transferee": "n2"}}, {"n1": [region]}, target_replicas=0)
-    {7: ['takes no writes until n2 leads']}
+    {7: ['rejects writes during a leader transfer to n2']}
     """
     texts: dict[int, list[str]] = {}
     voters = min(target_replicas, len(replicas))
@@ -337,10 +350,11 @@ def unfinished_steps(
             "is in a joint configuration": target_replicas
             and not {"voter", "learner"}.issuperset(roles),
             "is about to be merged": "merging" in leader,
-            f"takes no writes until {leader.get('transferee')} leads": "transferee" in leader,
+            f"rejects writes during a leader transfer to {leader.get('transferee')}": "transferee"
+            in leader,
             "has a leader without a timestamp": not leader.get("has_timestamp", True),
             f"has a removed replica on {' and '.join(removed_on)}": removed_on,
-            f"has locks of no request in the memory of {' and '.join(locked_nodes)}": locked_nodes,
+            f"has leaked in-memory locks on {' and '.join(locked_nodes)}": locked_nodes,
         }
         if any(states.values()):
             texts[region_id] = [text for text, applies in states.items() if applies]

@@ -1,4 +1,4 @@
-"""A minitikv that has been started: its readiness, its leaders, and sessions with it."""
+"""A running minitikv cluster: readiness, leaders and client sessions."""
 
 from __future__ import annotations
 
@@ -63,17 +63,17 @@ CLIENT_ACTIONS = ("client-arm", "client-disarm", "client-steps")
 
 
 _READY_TIMEOUTS = 20
-"""How many election timeouts to wait for a leader, at least 10 s."""
+"""How many election timeouts to wait for a leader. The wait is at least 10 s."""
 
 _PRIMARY_TIMEOUT_S = 0.25
 
 
 class NodePlan(msgspec.Struct, frozen=True):
-    """What one node is to run: a store, a member of the placement driver, or both.
+    """The roles of one node: a store, a placement driver member, or both.
 
     Attributes:
-        stores: names of all stores; a store's id is its position here, from 1.
-        is_spare: it is a spare, which starts only when ``add-store`` asks for it.
+        stores: the names of all stores. A store's id is its position in this tuple, starting at 1.
+        is_spare: the node starts only when the action ``add-store`` requests it.
     """
 
     store: StoreConfig | None
@@ -83,7 +83,7 @@ class NodePlan(msgspec.Struct, frozen=True):
 
 
 class RunningMinitikv:
-    """The nodes of a testbed, and the clients made so far."""
+    """A started cluster, and the clients that have been created for it."""
 
     def __init__(
         self,
@@ -132,9 +132,9 @@ class RunningMinitikv:
         self._records = Records(testbed, self._stores, self._shared_caller, op_timeout_s)
 
     async def ready(self) -> None:
-        """Wait until a leader serves: it has applied an entry of its term, or answers a read.
+        """Wait until a leader has applied an entry of its term, or serves a read.
 
-        Then start garbage collection, if the test has it.
+        Then start garbage collection, if the test uses it.
         """
         await self._wait_for_leader()
         if self._garbage_times.life_s:
@@ -160,10 +160,12 @@ class RunningMinitikv:
                 raise NodeFailed(crash.node, crash.reason, crash.log)
             await self._pacer.sleep(config.tick_ns / 1e9)
         node = self._testbed.node(self._stores[0])
-        raise NodeFailed(node.name, f"no leader within {limit_s:g} s", await node.log_tail())
+        raise NodeFailed(
+            node.name, f"no leader was elected within {limit_s:g} s", await node.log_tail()
+        )
 
     async def _serves(self, leader: str, config: StoreConfig) -> bool:
-        """Try a read with a short timeout."""
+        """Return whether a read with a short timeout succeeds."""
         if config.mode == "txn":
             try:
                 reader = self._txn_client(0.5 * config.election_timeout_s)
@@ -202,7 +204,7 @@ class RunningMinitikv:
             return {}
 
     async def primaries(self) -> Sequence[str]:
-        """The nodes that now believe to lead, latest term first."""
+        """Return the nodes that consider themselves leaders, the latest term first."""
         statuses = await self._statuses()
         leaders = [
             (s["term"], name) for name, s in statuses.items() if s.get("role") == "leader"
@@ -210,7 +212,7 @@ class RunningMinitikv:
         return [name for _, name in sorted(leaders, reverse=True)]
 
     async def kv(self, node: str) -> Kv:
-        """A session that asks ``node`` first."""
+        """Open a raw-key session that contacts ``node`` first."""
         number, self._kv_sessions = self._kv_sessions, self._kv_sessions + 1
         client = self._shared_raw_clients.get(node)
         if client is None:
@@ -234,8 +236,8 @@ class RunningMinitikv:
         return KvSession(client, self._compare)
 
     async def txn(self, node: str) -> Transactions:
-        """A session of transactions; it sends requests to the leaders of regions, whatever ``node``."""
-        if self._group_client is None:  # groups are shared by all sessions
+        """Open a transactional session. Its requests go to region leaders, regardless of ``node``."""
+        if self._group_client is None:  # all sessions share the commit groups
             stream = self._random.stream("groups")
             self._group_client = self._txn_client(self._op_timeout_s, stream)
         coordinator = self._group_client.coordinator
@@ -252,7 +254,7 @@ class RunningMinitikv:
             partial(self._dump, node),
             node=node,
             lock_ttl_ms=self._lock_ttl_ms,
-            # Retries must end before the harness's own limit for the operation.
+            # Retries must finish before the harness's time limit for the operation.
             limit_s=min(limit_s, 3 * self._op_timeout_s) if retries else limit_s,
             compare=self._compare,
             shared=self._options.share_client,
@@ -274,7 +276,7 @@ class RunningMinitikv:
         return partial(VariedTxn, recent_keys=recent_keys)
 
     def _get_garbage_collector(self) -> GarbageCollector:
-        """The garbage collector of a test with transactions, made when it is first needed."""
+        """Return the garbage collector, creating it on first use."""
         if self._garbage_collector is None:
             client = self._txn_client(self._op_timeout_s, self._random.stream("garbage"))
             driver_class = with_bugs(GarbageDriver, self._spec.bugs)
@@ -284,7 +286,7 @@ class RunningMinitikv:
         return self._garbage_collector
 
     async def _compare(self, recovery: bool = False) -> list[dict[str, Any]]:
-        """Compare the replicas of each region; ``recovery``: after it has recovered."""
+        """Compare the replicas of each region. With ``recovery``, first wait for it to recover."""
         safe_point = (
             self._get_garbage_collector().safe_point if self._garbage_times.any else None
         )
@@ -314,7 +316,7 @@ class RunningMinitikv:
         return True
 
     async def _dump(self, node: str) -> list[Part]:
-        """The content of the regions that ``node`` leads, with the archived versions."""
+        """Return the contents of the regions that ``node`` leads, including archived versions."""
         parts = await self._records.led_by(node)
         collector = self._garbage_collector
         if collector is None:
@@ -368,9 +370,9 @@ class RunningMinitikv:
         return GrpcCaller(addresses, self._stores)
 
     async def admin(self, action: str, arguments: Mapping[str, Any]) -> Mapping[str, Any]:
-        """Ask the node ``arguments["node"]`` to do ``action``.
+        """Run an admin action on the node ``arguments["node"]``.
 
-        ``add-store`` starts a spare.  ``gc`` and the actions ``client-*`` need no node.
+        ``add-store`` starts a spare. ``gc`` and the ``client-*`` actions need no node.
         """
         if action == "gc":
             life_s = float(arguments.get("life_s", 0.0))
@@ -387,7 +389,7 @@ class RunningMinitikv:
         return await self._testbed.node(str(arguments["node"])).control(action, node_arguments)
 
     async def probes(self) -> Mapping[str, int]:
-        """How often the seeded bugs' changed paths ran, in running stores and in clients."""
+        """Return how many times each seeded bug's code path ran, in running stores and in clients."""
         total: dict[str, int] = {}
         statuses = await self._statuses()
         if self._retention is not None:
@@ -401,13 +403,13 @@ class RunningMinitikv:
         return total
 
     def events(self) -> Sequence[Mapping[str, Any]]:
-        """The load of the nodes, and the cost of conflicts and old versions."""
+        """Return events for the load on the nodes, and for the cost of conflicts and old versions."""
         load = {"kind": "load", "bucket_ms": BUCKET_MS, "counts": self._load.counts}
         version_gauges = () if self._retention is None else self._retention.events()
         return [load, *conflict_gauges(self._sessions), *version_gauges]
 
     async def stop(self) -> None:
-        """End the nodes; drop the clients' connections."""
+        """Close the clients' connections, and stop the nodes."""
         if self._retention is not None:
             await self._retention.close()
         if self._garbage_collector is not None:
@@ -429,7 +431,7 @@ async def start_nodes(
     plans: Mapping[str, NodePlan],
     op_timeout_s: float,
 ) -> RunningMinitikv:
-    """Start every node by its plan; at least one of ``plans`` has a store."""
+    """Start every node according to its plan. At least one plan must have a store."""
     nodes = [node for node in testbed.nodes.values() if not plans[node.name].is_spare]
     await asyncio.gather(
         *(node.start(_program(testbed, node, plans[node.name], random)) for node in nodes)
@@ -460,14 +462,15 @@ def _program(testbed: Testbed, node: Node, plan: NodePlan, random: Random) -> Pr
 def act_on_clients(
     steps: ClientFailpoints, ttl_ms: int, action: str, arguments: Mapping[str, Any]
 ) -> Mapping[str, Any]:
-    """Pause or drop transactions of the run's own clients at named steps.
+    """Pause or drop the transactions of the run's clients at named steps.
 
     client-arm     {id, do, steps, [count], [ttls | seconds]}
                    pause or drop the next transactions that reach one of the steps
-    client-disarm  {[id]}     remove such a rule; without an id, all rules
-    client-steps   {}         ``ClientFailpoints.counts``, and ttl_ms, a lock's time to live
+    client-disarm  {[id]}     remove one rule, or all rules if there is no id
+    client-steps   {}         return ``ClientFailpoints.counts`` and the lock TTL, ``ttl_ms``
 
-    ``ttls`` is a multiple of a lock's time to live: 1.5 pauses a transaction until its locks expire.
+    ``ttls`` is a multiple of the lock TTL. For example, 1.5 pauses a transaction until its locks
+    have expired.
 
     Raises:
         ValueError: an argument is invalid.

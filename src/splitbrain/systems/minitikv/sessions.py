@@ -1,11 +1,11 @@
-"""Sessions with a minitikv or a TiKV in the vocabularies ``kv`` and ``txn``: values are JSON in bytes.
+"""The ``kv`` and ``txn`` sessions for minitikv and TiKV. Values are stored as JSON bytes.
 
-A value that cannot be decoded is a wrong answer, and is reported as such.
+A value that cannot be decoded is reported as an anomaly.
 
-A store has separate code for requests of one key, several keys and a range, but workloads use only
-the requests that most databases have.  With ``--option requests=varied``, a session chooses the kind
-of request at random for each operation, and adds other keys that it has used, so that the request goes
-to several regions.
+A store has separate code for single-key, batch and range requests, but workloads use only the
+requests that most databases support. With ``--option requests=varied``, a session chooses a random
+kind of request for each operation. It also adds other recently used keys, so that the request spans
+several regions.
 """
 
 from __future__ import annotations
@@ -37,18 +37,18 @@ PATHS: Mapping[str, CommitPath] = {
     "1pc": "one-phase",
     "group": "group",
 }
-"""Commit paths by the vocabulary's names."""
+"""Maps the vocabulary's names for commit paths to the client's names."""
 Compare = Callable[[], Awaitable[list[dict[str, Any]]]]
 """Compares the replicas of each region."""
 ListParts = Callable[[], Awaitable[list[Part]]]
 """Lists the content of the regions that a node leads."""
 Values = Mapping[bytes, bytes | None]
-"""Values by the keys under which they are stored."""
+"""Values by their encoded keys."""
 _PATH_NAMES = {path: name for name, path in PATHS.items() if name}
 
 
 def as_stored(data: bytes | None, key: str) -> Any:
-    """``decoded`` for a dump: an invalid value becomes an object that no client writes.
+    """Decode a value for a dump. An invalid value becomes an object that no client ever writes.
 
     >>> as_stored(b"[1, 2", "x")
     {'undecodable': {'seen': '[1, 2', 'key': 'x'}}
@@ -63,10 +63,10 @@ def as_stored(data: bytes | None, key: str) -> Any:
 
 
 class KvSession:
-    """One session; see :class:`splitbrain.contracts.workload.Kv`.
+    """Implements :class:`splitbrain.contracts.workload.Kv`.
 
     Args:
-        prefix: before each key, if the cluster has other keys, too.
+        prefix: prepended to every key, for clusters that also hold other data.
     """
 
     def __init__(self, client: RawClient, compare: Compare, *, prefix: str = "") -> None:
@@ -90,7 +90,7 @@ class KvSession:
             if error.code != "cas-mismatch":
                 raise
             current = decoded(error.observed, key)
-            raise Definite("cas-mismatch", f"saw {current}", observed=current) from None
+            raise Definite("cas-mismatch", f"found {current}", observed=current) from None
 
     async def close(self) -> None:
         await self._client.close()
@@ -100,13 +100,13 @@ class KvSession:
 
 
 class SharedCaller:
-    """A caller that many sessions use: closing a session leaves it open."""
+    """A caller that is shared by many sessions. Closing a session leaves it open."""
 
     def __init__(self, caller: Caller) -> None:
         self.call = caller.call
 
     async def close(self) -> None:
-        """The owner closes it."""
+        """Do nothing, because the owner closes the caller."""
 
 
 def raw_client(
@@ -120,9 +120,10 @@ def raw_client(
     options: RawOptions,
     members: Sequence[str] = (),
 ) -> RawClient:
-    """A client of class ``client_class`` that leaves ``caller`` open when it is closed.
+    """Create a client of ``client_class`` that leaves ``caller`` open when it is closed.
 
-    With ``members`` of a placement driver it finds the region of each key; without, there is one.
+    If ``members`` names the members of a placement driver, the client looks up the region of each
+    key. Otherwise it assumes a single region.
     """
     shared = SharedCaller(caller)
     regions = None
@@ -144,15 +145,15 @@ def _encoded(value: Any) -> bytes | None:
 
 
 class TxnSession:
-    """One session; see :class:`splitbrain.contracts.workload.Transactions`.
+    """Implements :class:`splitbrain.contracts.workload.Transactions`.
 
     Args:
-        list_parts: lists the content of the regions that the node leads.
-        lock_ttl_ms: the time to live of a lock whose client is silent.
-        limit_s: how long a transaction may last.
-        prefix: before each key, if the cluster has other keys, too.
-        shared: other sessions use the client too; closing this one leaves it open.
-        retries: how often a transaction is retried after a conflict.
+        list_parts: returns the contents of the regions that the node leads.
+        lock_ttl_ms: the time to live of the locks of an unresponsive client.
+        limit_s: the maximum duration of a transaction.
+        prefix: prepended to every key, for clusters that also hold other data.
+        shared: other sessions also use the client, so closing this session leaves it open.
+        retries: how many times a transaction is retried after a conflict.
         record: wraps each transaction for the workload, and records its operations.
     """
 
@@ -185,7 +186,9 @@ class TxnSession:
         """Run ``body`` in one transaction and commit it."""
         if options.path not in PATHS:
             paths = ", ".join(name for name in PATHS if name)
-            raise RequestError(f"commit path {options.path!r}; minitikv knows {paths}")
+            raise RequestError(
+                f"unknown commit path {options.path!r}: minitikv supports {paths}"
+            )
         footprint.mode, footprint.isolation = options.mode, options.isolation
         footprint.version = options.version
         footprint.read_from = "stale" if options.read_from == "stale" else ""
@@ -216,20 +219,20 @@ class TxnSession:
                 _record_facts(footprint, attempts[-1], self._prefix)
 
     async def peek(self, key: str) -> Any:
-        """The current value of a key; the read is not recorded."""
+        """Return the current value of a key, without recording the read."""
         txn = await self._client.begin()
         return decoded(await txn.get(f"{self._prefix}{key}".encode()), key)
 
     async def timestamp(self) -> int:
-        """A fresh timestamp of the oracle."""
+        """Return a fresh timestamp from the timestamp oracle."""
         return await self._client.timestamp()
 
     async def safe_timestamp(self, keys: Sequence[str]) -> int:
-        """The latest timestamp up to which the closest replicas of these keys are complete."""
+        """Return the latest timestamp up to which the closest replicas of these keys are complete."""
         return await self._client.safe_timestamp([key.encode() for key in keys])
 
     async def dump(self) -> Mapping[str, Any]:
-        """The content of the regions that the node leads."""
+        """Return the contents of the regions that the node leads."""
         return Dump(node=self._node, parts=tuple(await self._list_parts())).plain()
 
     async def close(self) -> None:
@@ -246,14 +249,14 @@ class SessionTxn:
         self._steps = footprint.steps
 
     async def get(self, key: str) -> Any:
-        """The value, or None; locks nothing."""
+        """Return the value or None, without locking the key."""
         values = self._decoded(await self._read(self._stored_key(key)))
         read_at = self._txn.read_at
         self._steps.extend(Step("get", name, value, read_at) for name, value in values.items())
         return values[key]
 
     async def get_for_update(self, key: str) -> Any:
-        """The newest value, or None; the key is locked until the end."""
+        """Return the latest value or None, and lock the key until the transaction ends."""
         values = self._decoded(await self._lock(self._stored_key(key)))
         locked_at = self._txn.facts.for_update_ts
         for name, value in values.items():
@@ -261,7 +264,7 @@ class SessionTxn:
         return values[key]
 
     async def scan(self, start: str, end: str, limit: int = 0) -> list[tuple[str, Any]]:
-        # Without an end: up to the last key with the prefix, which no byte 0xff can follow.
+        # An unbounded scan stops after the prefix. UTF-8 keys never contain the byte 0xff.
         end_key = (
             self._stored_key(end)
             if end or not self._prefix
@@ -283,16 +286,16 @@ class SessionTxn:
         await self._txn.insert(self._stored_key(key), encoded(value))
 
     async def delete(self, key: str) -> None:
-        """Remove the key when it commits."""
+        """Delete the key at commit time."""
         self._steps.append(Step("delete", key))
         await self._txn.delete(self._stored_key(key))
 
     async def _read(self, stored_key: bytes) -> Values:
-        """The value of the key, and of others if the request read several."""
+        """Read the key. The result may also include other keys that the request read."""
         return {stored_key: await self._txn.get(stored_key)}
 
     async def _lock(self, stored_key: bytes) -> Values:
-        """The same for keys that are now locked."""
+        """Lock and read the key. The result may also include other keys that the request locked."""
         return {stored_key: await self._txn.get_for_update(stored_key)}
 
     def _decoded(self, values: Values) -> dict[str, Any]:
@@ -306,7 +309,7 @@ class SessionTxn:
 
 
 RecordTxn = Callable[[Transaction, Footprint, str], SessionTxn]
-"""Wraps a client's transaction for a workload, with its footprint and the prefix of its keys."""
+"""Wraps a client's transaction for a workload, given its footprint and its key prefix."""
 
 
 def _plain_key(stored_key: bytes, prefix: str) -> str:
@@ -314,7 +317,7 @@ def _plain_key(stored_key: bytes, prefix: str) -> str:
 
 
 def _record_facts(footprint: Footprint, txn: Transaction, prefix: str) -> None:
-    """Record in the footprint what the client knows of the transaction."""
+    """Copy the transaction's primary key, timestamps and commit path to the footprint."""
     facts = txn.facts
     footprint.primary = _plain_key(facts.primary, prefix) or None
     footprint.for_update_ts = {
@@ -331,22 +334,22 @@ def _record_facts(footprint: Footprint, txn: Transaction, prefix: str) -> None:
 _RECENT_MAX = 8
 _OTHER_KEY_COUNTS = (0, 1, 1, 3)
 _UNREAD = b"~"
-"""The last byte of keys that nobody reads."""
+"""The suffix of filler keys, which are never read."""
 
 
 class RecentKeys:
-    """The keys that a session has used lately, to add some of them to its requests."""
+    """The keys that a session used recently, some of which are added to its requests."""
 
     def __init__(self, stream: Stream) -> None:
         self._stream = stream
         self._keys: deque[bytes] = deque(maxlen=_RECENT_MAX)
 
     def choice(self, *requests: str) -> str:
-        """One of these kinds of requests."""
+        """Choose one of these kinds of request at random."""
         return self._stream.choice(requests)
 
     def with_others(self, key: bytes) -> list[bytes]:
-        """``key`` and some others, in random order."""
+        """Return ``key`` and some other recent keys, in random order."""
         other_keys = [other for other in self._keys if other != key]
         count = min(self._stream.choice(_OTHER_KEY_COUNTS), len(other_keys))
         keys = [key, *self._stream.sample(other_keys, count)]
@@ -357,10 +360,10 @@ class RecentKeys:
 
 
 class VariedKvSession(KvSession):
-    """Reads a key also by a batch or a scan, and changes it also by a batch.
+    """A ``kv`` session that also reads with batches and scans, and writes with batches.
 
-    Such a batch also changes keys that nobody reads, each next to a key in use, so that it may go to
-    several regions.
+    A write batch includes filler keys that are never read. Each one is adjacent to a key in use, so
+    that the batch can span several regions.
     """
 
     def __init__(self, client: RawClient, compare: Compare, stream: Stream) -> None:
@@ -404,7 +407,7 @@ class VariedKvSession(KvSession):
 
 
 class VariedTxn(SessionTxn):
-    """Reads and locks a key together with others."""
+    """A transaction that reads and locks each key together with other keys."""
 
     def __init__(
         self, txn: Transaction, footprint: Footprint, prefix: str, recent_keys: RecentKeys

@@ -1,4 +1,4 @@
-"""The system ``minitikv``: its configuration, its fault model, its bugs and schedules."""
+"""The ``minitikv`` system: its configuration, fault model, seeded bugs and schedules."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ from splitbrain.systems.minitikv.options import (
     check_client_options,
 )
 
-if TYPE_CHECKING:  # not loaded only to list systems
+if TYPE_CHECKING:  # imported lazily, so that listing systems stays fast
     from splitbrain.systems.minitikv.running import NodePlan
 
 OPTIONS = {
@@ -55,13 +55,13 @@ OPTIONS = {
 }
 
 SCALE = 1 / 3
-"""Protocol times as shipped: an election timeout of 1 s; ``scale=1`` is about that of TiKV."""
+"""The default time scale, for an election timeout of 1 s. ``scale=1`` roughly matches TiKV."""
 
 READ_FROM = {
     "kv": ("leader", "follower", "eventual"),
     "txn": ("leader", "follower", "closest", "stale"),
 }
-"""Replicas that may serve reads: raw keys have no versions, transactions need a snapshot."""
+"""Valid values of ``read-from``. Raw keys have no versions, and transactions need a snapshot."""
 _KINDS = {"kv": "raw keys", "txn": "transactions"}
 
 _TOLERATED_FAULTS = (
@@ -88,14 +88,14 @@ _TOLERATED_FAULTS = (
 )
 
 _STALE_READ_KINDS = ("lost-update", "wrong-total", "G-single", "G-nonadjacent")
-"""Prefixes of the anomalies of transactions whose writes depend on stale reads."""
+"""Prefixes of the anomaly kinds that occur when a transaction's writes depend on stale reads."""
 
 DRIFT_MAX = 0.1
-"""Largest drift by default; the lease's own bound is wider."""
+"""The default maximum clock drift. The lease tolerates more than this."""
 
 
 class Minitikv(System):
-    """The bundled Raft key-value cluster, shaped like TiKV."""
+    """The bundled Raft key-value cluster, modeled on TiKV."""
 
     name = "minitikv"
     vocabularies = frozenset({"kv", "txn"})
@@ -135,13 +135,13 @@ class Minitikv(System):
     }
 
     @property
-    def bugs(self) -> Mapping[str, Bug]:  # type: ignore[override]  # loaded only when asked for
+    def bugs(self) -> Mapping[str, Bug]:  # type: ignore[override] # imported lazily
         from splitbrain.systems.minitikv.bugs import BUGS
 
         return BUGS
 
     @property
-    def data_files(self) -> tuple[str, ...]:  # type: ignore[override]  # likewise
+    def data_files(self) -> tuple[str, ...]:  # type: ignore[override] # imported lazily
         from splitbrain.cluster.pd.group import PD_LOG_FILE
 
         return (LOG_FILE, PD_LOG_FILE)
@@ -152,16 +152,16 @@ class Minitikv(System):
         config = _store_config(spec, node)
         if garbage_times(spec, self.op_timeout_s(spec)).any:
             return config
-        return msgspec.structs.replace(config, gc_poll_s=0.0)  # the safe point never moves
+        return msgspec.structs.replace(config, gc_poll_s=0.0)  # the safe point never advances
 
     def pd_config(self, spec: TestSpec, node: str) -> PdConfig | None:
-        """The configuration of the placement driver's member on ``node``; None: there is none."""
+        """Return the configuration of the PD member on ``node``, or None if it runs none."""
         if not has_pd(spec) or node not in members_of(spec):
             return None
         return _pd_config(spec, node)
 
     def further_nodes(self, spec: TestSpec) -> tuple[str, ...]:
-        """The nodes of the placement driver, in addition to the stores."""
+        """Return the dedicated placement driver nodes, which are added to the stores."""
         return MEMBERS if has_pd_nodes(spec) else ()
 
     def client_nodes(self, spec: TestSpec) -> tuple[str, ...]:
@@ -171,7 +171,7 @@ class Minitikv(System):
         return _store_config(spec, spec.nodes[0]).election_timeout_s
 
     def times(self, spec: TestSpec) -> Mapping[str, float]:
-        """Protocol times in seconds."""
+        """Return the protocol's timeouts and intervals, in seconds."""
         config = self.config(spec, spec.nodes[0])
         return {
             "election_timeout": round(config.election_timeout_s, 4),
@@ -186,8 +186,8 @@ class Minitikv(System):
         mode, modes = ConsistencyOptions.of(spec).read_from, READ_FROM[spec.vocabulary]
         if mode not in modes:
             raise RequestError(
-                f"option read-from={mode}: {spec.workload} works on {_KINDS[spec.vocabulary]}, which "
-                f"are read from {', '.join(modes)}"
+                f"invalid value {mode} for option read-from: the workload {spec.workload} "
+                f"uses {_KINDS[spec.vocabulary]}, which support {', '.join(modes)}"
             )
         check_client_options(spec, self.op_timeout_s(spec))
         for node in spec.nodes:
@@ -196,31 +196,31 @@ class Minitikv(System):
     def explain(
         self, spec: TestSpec, kind: str, settings: Mapping[str, str] | None = None
     ) -> str:
-        """Which setting explains an anomaly of that kind."""
+        """Describe the option that explains an anomaly of this kind, or return ""."""
         options = ConsistencyOptions.of(spec)
         reads_snapshots = options.txn_mode != "optimistic" and not options.locking_reads
         if reads_snapshots and kind.startswith(_STALE_READ_KINDS):
             return (
                 "locking-reads=false lets pessimistic transactions read a snapshot without "
-                "locks, and then overwrite what others have committed since"
+                "locks, and then overwrite writes that other transactions committed later"
             )
         return ""
 
     def draws(self, spec: TestSpec) -> Mapping[str, Scalar]:
-        """Options that a run under all faults draws from its seed."""
+        """Return the options that a run with ``--nemesis all`` draws from its seed."""
         return drawn_options(spec, stores_of(spec), self.election_timeout_s(spec))
 
     def world_options(self, spec: TestSpec, choices: Choices) -> Mapping[str, Scalar]:
         return world_options(spec, stores_of(spec), choices, SCALE)
 
     def replica_nodes(self, history: History) -> Mapping[int, Sequence[str]]:
-        """The stores of each region, according to the last comparison of replicas."""
+        """Return the stores of each region, according to the last comparison of replicas."""
         comparisons = (op for op in reversed(history) if op.f == REPLICAS and op.type == "ok")
         regions = next((op.value for op in comparisons), None) or ()
         return {each["region"]: [*each["roots"], *each["skipped"]] for each in regions}
 
     def schedule(self, name: str) -> Sequence[ScheduledFault]:
-        """A directed schedule by name; KeyError if there is none."""
+        """Return a directed schedule by name, or raise KeyError."""
         from splitbrain.systems.minitikv.bugs import SCHEDULES
 
         return SCHEDULES[name]
@@ -228,7 +228,7 @@ class Minitikv(System):
     def start(
         self, spec: TestSpec, testbed: Testbed, random: Random, pacer: Pacer
     ) -> Awaitable[RunningSystem]:
-        """Start a store or a member of the placement driver on every node, or both."""
+        """Start a store, a placement driver member, or both on every node."""
         from splitbrain.systems.minitikv.running import start_nodes
 
         plans = {node: self._plan(spec, node) for node in spec.nodes}

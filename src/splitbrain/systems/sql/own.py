@@ -1,21 +1,4 @@
-"""A SQL database of your own in a few lines: its driver and its dialect.
-
-::
-
-    class Shop(SqlSystem):
-        name = "shop"
-        dialect = Dialect(...)
-        levels = {"serializable": "strong-serializable"}
-
-        def connect(self, address, timeout_s):
-            return driver.connect(address, timeout=timeout_s, autocommit=True)
-
-    SYSTEMS = {"shop": Shop}
-
-It is given by ``--endpoints``.  With the method ``program`` of ``ProgramSystem`` the test can also
-start it; then ``serves`` and ``primaries`` return whether a node is ready, and which nodes lead: the
-first of them gets the test's table.  The driver follows PEP 249, and may block.
-"""
+"""``SqlSystem``, the base class of plugins for SQL databases with a PEP 249 driver."""
 
 from __future__ import annotations
 
@@ -50,7 +33,7 @@ _REFUSALS: Final[Mapping[str, str]] = {
     "DataError": "refused",
     "NotSupportedError": "refused",
 }
-"""Errors of PEP 249 after which a statement has certainly failed."""
+"""PEP 249 exceptions that mean a definite failure, mapped to the codes used in histories."""
 
 _PLACEHOLDERS: Final[Mapping[str, Callable[[int], str]]] = {
     "format": lambda _: "%s",
@@ -62,13 +45,37 @@ _PLACEHOLDERS: Final[Mapping[str, Callable[[int], str]]] = {
 
 
 class SqlSystem(ProgramSystem):
-    """A database that speaks SQL; derive yours from it.
+    """Base class for a SQL database that has a PEP 249 (DB-API) driver.
+
+    A subclass needs a name, a ``Dialect`` and the method ``connect``::
+
+        class Shop(SqlSystem):
+            name = "shop"
+            dialect = Dialect(...)
+            levels = {"serializable": "strong-serializable"}
+
+            def connect(self, address, timeout_s):
+                return driver.connect(address, timeout=timeout_s, autocommit=True)
+
+        SYSTEMS = {"shop": Shop}
+
+    Run it with ``splitbrain run append --load shop.py --system shop --endpoints ADDRESS``.
+    splitbrain creates a table, runs key-value or transactional workloads on it, and drops it at the
+    end. No client class is needed. The driver may block, because each connection has its own
+    thread.
+
+    To let splitbrain start the servers and inject faults, also implement ``program`` as described
+    for ``ProgramSystem``. You can then override ``serves`` to report when a node is ready, and
+    ``primaries`` to report the leaders. The table is created on the first leader.
 
     Attributes:
-        dialect: statements that differ from database to database.
-        levels: its isolation levels, as in its own ``SET TRANSACTION``, each with what must hold at it:
-            a name of ``--level``.  The first is the default.
-        paramstyle: the driver's placeholder for a value in a statement.
+        dialect: the SQL statements that differ between databases.
+        levels: maps each isolation level of the database, such as ``read-committed``, to the
+            consistency model that it guarantees, which must be a value of ``--level``. Users select
+            an isolation level with ``--option isolation``, and the first entry is the default. See
+            docs/concepts/isolation.md.
+        paramstyle: the driver's ``paramstyle``, which is ``format``, ``pyformat``, ``qmark``,
+            ``numeric`` or ``named``.
     """
 
     dialect: Dialect
@@ -79,40 +86,54 @@ class SqlSystem(ProgramSystem):
     timestamps = False
 
     def connect(self, address: str, timeout_s: float) -> Any:
-        """A connection in autocommit mode."""
-        raise NotImplementedError  # validate has refused such a class
+        """Open and return a PEP 249 connection to ``address``, in autocommit mode.
+
+        Every subclass must implement this method. Disable the driver's automatic retries, and use
+        ``timeout_s`` as its timeout. splitbrain starts and ends transactions with explicit
+        statements.
+        """
+        raise NotImplementedError  # validate rejects a class that does not override this
 
     def refused(self, error: Exception) -> str:
-        """A code if the statement has certainly failed; "" if its outcome is unknown.
+        """Classify an exception that the driver raised for a statement.
 
-        Use ``write-conflict`` and ``deadlock`` for conflicts between transactions.
+        Return a short error code if the statement certainly had no effect, or "" if its outcome is
+        unknown. Use ``write-conflict`` and ``deadlock`` for conflicts between transactions, and
+        ``already-exists`` for a duplicate key. If in doubt, return "", because a wrong code can
+        cause a false anomaly.
+
+        The default recognizes ``IntegrityError``, ``ProgrammingError``, ``DataError`` and
+        ``NotSupportedError``. Override it to add your database's serialization failures, and call
+        ``super().refused(error)`` for other errors.
         """
         names = (kind.__name__ for kind in type(error).__mro__)
         return next((_REFUSALS[name] for name in names if name in _REFUSALS), "")
 
     @property
-    def isolation(self) -> tuple[str, ...]:  # type: ignore[override]  # follows from ``levels``
+    def isolation(self) -> tuple[str, ...]:  # type: ignore[override] # derived from ``levels``
         return tuple(self.levels)
 
     def level(self, spec: TestSpec) -> str:
-        """The consistency model that must hold at the test's isolation level."""
+        """Return the consistency model that the test's isolation level guarantees."""
         return self.levels[self._isolation(spec)]
 
     def _isolation(self, spec: TestSpec) -> str:
         return ConsistencyOptions.of(spec, isolation=self.isolation[0]).isolation
 
     def validate(self, spec: TestSpec) -> None:
-        """Refuse an impossible test before anything is started.
+        """Reject an invalid test before anything is started.
 
         Raises:
-            RequestError: the class lacks a part, or an address is missing or contains a password.
-            Unsupported: faults that are impossible here.
+            RequestError: the class does not define ``connect`` or ``dialect``, no address was
+                given, or an address contains a password.
+            Unsupported: a requested fault cannot be injected.
         """
         own_class = type(self)
         if own_class.connect is SqlSystem.connect or not hasattr(own_class, "dialect"):
             raise RequestError(
-                f"system {self.name!r} needs a method connect(self, address, timeout_s) and a class "
-                "attribute dialect; see docs/databases.md"
+                f"system {self.name!r} must define the method connect(self, address, "
+                "timeout_s) and the class attribute dialect. See "
+                "docs/guides/add-a-database.md."
             )
         if has_endpoints(spec) or own_class.program is ProgramSystem.program:
             addresses_of(spec)
@@ -153,13 +174,13 @@ class SqlSystem(ProgramSystem):
 
 
 class _Servers(Started):
-    """Servers whose readiness and primaries the user's class determines."""
+    """Started servers, whose readiness and primaries are reported by the user's class."""
 
     async def ready(self) -> None:
-        """Wait until every node serves, and one leads if the class can tell."""
+        """Wait until every node is ready and, if the class reports primaries, until there is one."""
         await program.Running.ready(self)
         if type(self._system).primaries is not ProgramSystem.primaries:
-            self.awaited = "a node that leads"
+            self.awaited = "a leader"
             await self.wait_until(self.primaries)
         await super().ready()
 
@@ -169,7 +190,7 @@ class _Servers(Started):
 
 
 class _BlockingConnection:
-    """A driver's connection; it blocks."""
+    """Wraps a blocking PEP 249 connection."""
 
     def __init__(self, system: SqlSystem, address: str, timeout_s: float) -> None:
         self._system = system
@@ -190,7 +211,7 @@ class _BlockingConnection:
 
 
 class _Connection:
-    """See ``sql.session.Connection``."""
+    """Implements ``sql.session.Connection`` for a PEP 249 driver."""
 
     def __init__(self, system: SqlSystem, inner: Any, timeout_s: float) -> None:
         self._system = system
@@ -200,10 +221,10 @@ class _Connection:
 
     @classmethod
     async def open(cls, system: SqlSystem, address: str, timeout_s: float) -> _Connection:
-        """Connect in a thread.
+        """Connect in a new thread.
 
         Raises:
-            Definite: that failed.
+            Definite: the connection failed.
         """
         connect = functools.partial(_BlockingConnection, system, address, timeout_s)
         try:
@@ -214,15 +235,15 @@ class _Connection:
             raise Definite("no-connection", _error_text(error)) from error
 
     async def ask(self, statement: str, *values: object) -> Answer:
-        """Execute one statement.  After a timeout the driver's call is left to its thread."""
-        if self.closed:  # a driver might reconnect by itself
-            raise Definite("no-connection", "it was lost before")
+        """Execute one statement. After a timeout, the driver's call continues in its thread."""
+        if self.closed:  # prevent the driver from reconnecting silently
+            raise Definite("no-connection", "the connection was already lost")
         try:
             async with asyncio.timeout(self._timeout_s):
                 answer: Answer = await self._inner.execute(statement, values)
         except TimeoutError:
             self.closed = True
-            raise Undetermined("timeout", f"no answer within {self._timeout_s:g} s") from None
+            raise Undetermined("timeout", f"no response within {self._timeout_s:g} s") from None
         except Exception as error:
             code = self._system.refused(error)
             if code:
@@ -235,7 +256,7 @@ class _Connection:
         await self.ask("COMMIT")
 
     async def confirm(self) -> None:
-        """Do nothing: there is one primary, which is never replaced."""
+        """Do nothing, because the single primary is never replaced."""
 
     async def close(self) -> None:
         self.closed = True

@@ -1,4 +1,4 @@
-"""The interface to a SQL database's driver, and the vocabularies ``kv`` and ``txn`` on top of it."""
+"""The interface to a SQL driver, and the ``kv`` and ``txn`` sessions that are built on it."""
 
 from __future__ import annotations
 
@@ -18,8 +18,8 @@ class Answer(NamedTuple):
     """The result of a statement.
 
     Attributes:
-        rows: that it selected; all stored values are text.
-        met: how many rows it matched, also if they had the new value already.
+        rows: the selected rows. All stored values are text.
+        met: the number of matched rows, including rows that already had the new value.
     """
 
     rows: Sequence[Sequence[Any]]
@@ -29,40 +29,41 @@ class Answer(NamedTuple):
 class Connection(Protocol):
     """A connection that never retries a statement.
 
-    Opening one raises ``Definite("no-login")`` if the server refuses the login, and
-    ``Definite("no-connection")`` if it does not answer.
+    Opening one raises ``Definite("no-login")`` if the server rejects the login, and
+    ``Definite("no-connection")`` if the server does not respond.
     """
 
     @property
     def closed(self) -> bool:
-        """It can no longer be used."""
+        """Whether the connection is no longer usable."""
 
     async def ask(self, statement: str, *values: object) -> Answer:
-        """Execute one statement, which is committed at once unless a transaction was begun.
+        """Execute one statement. Outside a transaction, it is committed immediately.
 
         Raises:
-            Definite: it was not done.
-            Undetermined: the outcome is unknown; the connection can no longer be used.
+            Definite: the statement had no effect.
+            Undetermined: the outcome is unknown, and the connection is no longer usable.
         """
 
     async def commit(self) -> None:
-        """End a transaction; raises the same."""
+        """Commit the transaction. Raises the same exceptions as ``ask``."""
 
     async def confirm(self) -> None:
-        """Confirm that the server that answered the reads so far was still the primary.
+        """Confirm that the server was still the primary when it served the preceding reads.
 
-        Call it also after a statement that changed nothing, such as the deletion of an absent key.
+        Also call this after a statement that changed nothing, such as the deletion of an absent
+        key.
 
         Raises:
             Undetermined: another server may have taken over.
         """
 
     async def close(self) -> None:
-        """Close it; a transaction that was not committed is rolled back."""
+        """Close the connection, which rolls back any open transaction."""
 
 
 class KvSession:
-    """See ``contracts.workload.Kv``.  Each operation is one statement, which is never repeated."""
+    """Implements ``contracts.workload.Kv``. Each operation is one statement and is never retried."""
 
     def __init__(self, connection: Connection, table: Table) -> None:
         self._connection = connection
@@ -81,7 +82,7 @@ class KvSession:
             await self._connection.confirm()
 
     async def cas(self, key: str, old: Any, new: Any) -> None:
-        """One statement, which does not return the current value."""
+        """Compare and swap in one statement. A mismatch does not report the current value."""
         if not await self._compare_and_swap(key, old, new):
             await self._connection.confirm()
             raise Definite("cas-mismatch")
@@ -108,14 +109,14 @@ class KvSession:
 
 
 class TxnSession(WithoutTimestamps):
-    """See ``contracts.workload.Transactions``.
+    """Implements ``contracts.workload.Transactions``.
 
-    A transaction whose ``COMMIT`` was not sent has certainly failed, whatever the error.  After that,
-    the outcome is known only if the server responds.
+    After any error, a transaction has certainly failed if its ``COMMIT`` was not sent. Once
+    ``COMMIT`` is sent, the outcome is known only if the server responds.
 
     Args:
-        connect: opens a connection; a lost one is replaced before the next transaction.
-        isolation: the level, such as ``read-committed``.
+        connect: opens a connection. A lost connection is replaced before the next transaction.
+        isolation: the isolation level, such as ``read-committed``.
     """
 
     def __init__(
@@ -132,10 +133,10 @@ class TxnSession(WithoutTimestamps):
         return self
 
     async def transact(self, body: Body[T], options: TxnOptions, footprint: Footprint) -> T:
-        """Run one transaction; ``options.read_from`` and its mode are ignored."""
+        """Run one transaction. ``options.read_from`` and ``options.mode`` are ignored."""
         if options.version:
             raise Definite(
-                "not-supported", f"{self.system} has no reads as of an older version"
+                "not-supported", f"{self.system} does not support reads at an older version"
             )
         if self._connection is None or self._connection.closed:
             self._connection = await self._connect()
@@ -146,9 +147,9 @@ class TxnSession(WithoutTimestamps):
                 await connection.ask(statement)
             result = await body(txn)
             if txn.first_error:
-                raise Definite("aborted", f"a statement was refused: {txn.first_error}")
+                raise Definite("aborted", f"a statement was rejected: {txn.first_error}")
             await connection.confirm()
-        except Undetermined as error:  # the server rolls back what is not committed
+        except Undetermined as error:  # the server rolls back an uncommitted transaction
             await self._disconnect()
             raise Definite(error.code, error.detail) from error
         except BaseException as failure:
@@ -170,10 +171,10 @@ class TxnSession(WithoutTimestamps):
             await self._disconnect()
 
     async def _confirm(self, connection: Connection) -> None:
-        """Confirm a refusal that depends on what was read, such as a lock that another client holds.
+        """Confirm a failure that depends on the data read, such as a lock held by another client.
 
         Raises:
-            Definite: another primary may have taken over, so that the reads prove nothing.
+            Definite: another primary may have taken over, so the reads prove nothing.
         """
         try:
             await connection.confirm()
@@ -191,12 +192,13 @@ class TxnSession(WithoutTimestamps):
 
 
 class _Txn:
-    """See ``contracts.workload.Txn``.
+    """Implements ``contracts.workload.Txn``.
 
     Attributes:
-        first_error: the error of the first failed statement.  Some databases then roll back the whole
-            transaction, others nothing.  After a deadlock MySQL would even commit each later statement
-            by itself.  So no further statement is sent, and nothing is committed.
+        first_error: the error of the first failed statement. After an error, some databases roll
+            back the whole transaction and others do not. After a deadlock, MySQL would even
+            autocommit each later statement. Therefore no further statement is sent, and nothing is
+            committed.
     """
 
     def __init__(self, connection: Connection, table: Table) -> None:
@@ -206,12 +208,12 @@ class _Txn:
 
     @property
     def depends_on_data(self) -> bool:
-        """Whether a refusal depends on stored data: it is the body's own, or a key exists."""
+        """Whether a failure depends on stored data: the body raised it, or a key already exists."""
         return self.first_error is None or self.first_error.code == "already-exists"
 
     async def _ask(self, statement: str, *values: object) -> Answer:
         if self.first_error is not None:
-            raise Definite("aborted", f"a statement before was refused: {self.first_error}")
+            raise Definite("aborted", f"an earlier statement was rejected: {self.first_error}")
         try:
             return await self._connection.ask(statement, *values)
         except (Definite, Undetermined) as error:
@@ -242,6 +244,6 @@ class _Txn:
         await self._ask(self._table.delete, key)
 
     async def append(self, key: str, element: Any) -> None:
-        """Append in one statement, which uses the latest list at every isolation level."""
+        """Append in one statement, which sees the latest list at every isolation level."""
         text = text_of(element)
         await self._ask(self._table.append, key, f"[{text}]", f",{text}]")

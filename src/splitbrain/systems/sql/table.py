@@ -1,4 +1,4 @@
-"""Keys and values in a table of the test's own: the statements on it."""
+"""The SQL statements for the test's key-value table."""
 
 from __future__ import annotations
 
@@ -13,22 +13,45 @@ _UNLIMITED: Final = 2**63 - 1
 
 
 class Dialect(msgspec.Struct, frozen=True, kw_only=True):
-    """Statements and rules that differ from database to database.
+    """The SQL statements that differ between databases, for use in a ``SqlSystem``.
 
-    In statements KV stands for the test's table, and PLACE for its schema, whose name is unique.
+    The test uses one table with two text columns: the primary key ``k`` and the JSON value ``v``.
+    In ``make``, ``drop``, ``put`` and ``append``, ``KV`` is replaced with the table name, and
+    ``PLACE`` with an identifier that is unique to the run. Always write parameters as ``%s``,
+    whatever the driver's ``paramstyle``. This example is for SQLite::
+
+        Dialect(
+            system="SQLite",
+            rights="the user must be allowed to create tables",
+            table="PLACE_kv",
+            make=("CREATE TABLE KV (k TEXT PRIMARY KEY, v TEXT NOT NULL)",),
+            drop="DROP TABLE KV",
+            begin=("BEGIN IMMEDIATE",),
+            put="INSERT INTO KV VALUES (%s, %s) ON CONFLICT (k) DO UPDATE SET v = excluded.v",
+            append="INSERT INTO KV VALUES (%s, %s) ON CONFLICT (k) "
+            "DO UPDATE SET v = substr(v, 1, length(v) - 1) || %s",
+        )
 
     Attributes:
-        system: the database, for messages.
-        rights: the privileges that the test needs, for messages.
-        make: the statements for it: its key ``k``, in the order of characters, and the text ``v``.
-        drop: the statement that removes it.
-        begin: the statements that begin a transaction; {} stands for its isolation level.
-        put: sets (k, v).
-        append: to a JSON list: (k, the list if there is none yet, else the new end of the list).
-        settings: selects names and values of the server settings that can explain an anomaly.
-        version: selects the server's version as one text.
-        server_name: turns that text into the server's name and version; None: the name is ``system``,
-            unless the text begins with a name.
+        system: the name of the database, for use in messages.
+        rights: a description of the required privileges, shown if the table cannot be created.
+        table: the name of the table. It should contain ``PLACE``, so that runs do not collide. The
+            default, ``PLACE.kv``, requires ``make`` to create the schema ``PLACE``.
+        make: the statements that create the table. ``k`` must sort by code point (a binary
+            collation).
+        drop: the statement that removes everything that ``make`` created.
+        begin: the statements that start a transaction. ``{}`` is replaced with the isolation level,
+            such as ``READ COMMITTED``.
+        put: the statement that inserts or overwrites a row. Its parameters are the key and the
+            value.
+        append: the statement that appends to a JSON list. Its parameters are the key, the list to
+            insert if the key is absent (``[7]``), and the text that otherwise replaces the closing
+            bracket of the stored list (``,7]``).
+        settings: an optional query for the names and values of server settings that can explain an
+            anomaly.
+        version: a query that returns the server's version as one string.
+        server_name: an optional function that converts that string to the server's name and
+            version. By default, the name is ``system``, unless the string begins with a name.
     """
 
     system: str
@@ -45,10 +68,10 @@ class Dialect(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Table:
-    """The statements on the test's table.
+    """The statements that operate on the test's table.
 
     Args:
-        place: the table's schema, whose name is unique.
+        place: the unique name that replaces ``PLACE`` in the statements.
     """
 
     def __init__(self, dialect: Dialect, place: str) -> None:
@@ -71,18 +94,18 @@ class Table:
         )
 
     def begin(self, isolation: str) -> tuple[str, ...]:
-        """The statements that begin a transaction at that level, such as ``read-committed``."""
+        """Return the statements that start a transaction at a level such as ``read-committed``."""
         level = isolation.upper().replace("-", " ")
         return tuple(statement.replace("{}", level) for statement in self.dialect.begin)
 
     def scan(self, start: str, end: str, limit: int) -> tuple[str, str, str, int]:
-        """The statement for keys of [start, end), and its values; "" and 0: unbounded."""
-        # "a\0" is the first key after "a", and no text for some databases.
+        """Return the query for keys in [start, end), and its parameters. "" and 0 mean unbounded."""
+        # "a\0" is the first key after "a", but some databases do not allow NUL in text.
         operator = "<=" if end.endswith("\0") else "<" if end else ">="
         operand = end.removesuffix("\0") or start
         return self._scan.replace("{}", operator), start, operand, limit or _UNLIMITED
 
 
 def text_of(value: Any) -> str:
-    """The same text for equal values, so that the server can compare them."""
+    """Encode a value as canonical JSON text, so that the server can compare values."""
     return encoded(value).decode()

@@ -1,17 +1,17 @@
-"""minitikv on Kubernetes: an operator for clusters that are declared as a custom resource.
+"""A Kubernetes operator for minitikv clusters that are declared as a custom resource.
 
-    resource    the custom resource: its names, its spec, and its definition with the schema
-    manifests   what an administrator applies: the definition, the operator's permissions, the operator
-    objects     the Pod, volume claim and Service of a cluster's nodes
-    observed    from what Kubernetes and the placement driver report to a ClusterState
-    rollout     the next step: that of ``reconcile.plan``, or the replacement of an outdated Pod
-    status      the resource's status, with its conditions
-    api         the calls to the Kubernetes API and to the placement driver
-    look        one reconciliation: observe a cluster, and take the step that follows
-    operator    repeats this for each cluster, on kopf
+    resource        the custom resource: its names, its spec, and its definition and schema
+    manifests       what an administrator applies: the definition, RBAC rules and the operator
+    objects         the Pods, volume claims and Service of a cluster
+    observed        builds a ClusterState from Kubernetes and the placement driver
+    rollout         chooses the next step: from ``reconcile.plan``, or replacing an outdated Pod
+    status          the resource's status and conditions
+    api             calls to the Kubernetes API and to the placement driver
+    reconciliation  observes a cluster once, and takes the next step
+    operator        repeats the reconciliation for each cluster, using kopf
 
-All but the last three are pure.
+All modules except the last three are free of side effects.
 
-Stores are single Pods, not a StatefulSet: a StatefulSet always removes the Pod with the highest number,
-but here any store may have to go, because it is lost or has been drained.
+Stores are individual Pods, not a StatefulSet. A StatefulSet always removes the Pod with the highest
+number, but the operator must be able to remove any store that is lost or drained.
 """

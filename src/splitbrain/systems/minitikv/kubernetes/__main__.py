@@ -1,4 +1,4 @@
-"""The operator's process.  ``manifests`` starts it with the arguments IMAGE and NAMESPACE."""
+"""The operator's entry point. The Deployment passes the arguments IMAGE and NAMESPACE."""
 
 import asyncio
 import logging
@@ -10,11 +10,11 @@ from splitbrain.systems.minitikv.kubernetes.operator import operate
 
 
 def main(arguments: list[str]) -> int:
-    """Run until a signal; the process's exit code."""
+    """Run until a signal arrives, and return the exit code."""
     if len(arguments) != 2:
         return _fail(f"usage: python -m {MODULE} IMAGE NAMESPACE", 2)
     logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s %(message)s")
-    logging.getLogger("kopf.objects").setLevel(logging.WARNING)  # it logs each call of a timer
+    logging.getLogger("kopf.objects").setLevel(logging.WARNING)  # it logs every timer call
     image, namespace = arguments
     try:
         asyncio.run(operate(image, namespace))

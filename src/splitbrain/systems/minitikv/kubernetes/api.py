@@ -1,10 +1,11 @@
-"""The operator's calls: to the Kubernetes API with kopf's own login, and to the placement driver.
+"""The operator's calls to the Kubernetes API (using kopf's login) and to the placement driver.
 
-An API session lasts for one reconciliation, so that the next one reads a renewed token.
+An API session lasts for one reconciliation, so that the next one picks up a renewed token.
 
     /api/v1/namespaces/NAMESPACE/pods                 GET ?labelSelector=, POST
     /api/v1/namespaces/NAMESPACE/pods/NAME            DELETE
-    and the same for services and persistentvolumeclaims
+
+Services and persistentvolumeclaims use the same paths.
 """
 
 from __future__ import annotations
@@ -30,11 +31,11 @@ from splitbrain.errors import Definite, HostError
 from splitbrain.systems.minitikv.kubernetes.objects import Object, Owner
 
 _TIMEOUT = aiohttp.ClientTimeout(total=35)
-"""Longer than an admission webhook may take, so that its failure is reported."""
+"""Longer than the timeout of an admission webhook, so that a webhook failure is reported."""
 
 
 class Refusal(Exception):
-    """The API server has refused a call; ``code`` is the HTTP status."""
+    """The API server rejected a call. ``code`` is the HTTP status."""
 
     def __init__(self, code: int, message: str) -> None:
         super().__init__(message)
@@ -42,9 +43,9 @@ class Refusal(Exception):
 
 
 class Api:
-    """The objects of one cluster.  Made by :func:`open_api`.
+    """Accesses the API objects of one cluster. Create it with :func:`open_api`.
 
-    Each call raises :class:`Refusal`, or ``aiohttp.ClientError`` if a retry may succeed.
+    A failed call raises :class:`Refusal`, or ``aiohttp.ClientError`` if a retry may succeed.
     """
 
     def __init__(self, session: aiohttp.ClientSession, server: str, owner: Owner) -> None:
@@ -53,7 +54,7 @@ class Api:
         self._owner = owner
 
     async def list(self, plural: str) -> list[Object]:
-        """The cluster's objects of one kind."""
+        """Return the cluster's objects of one kind."""
         query = {"labelSelector": self._owner.selector}
         reply = await self._call("GET", plural, params=query)
         items: list[Object] = reply.get("items") or []
@@ -63,7 +64,7 @@ class Api:
         await self._call("POST", plural, json=item)
 
     async def delete(self, plural: str, item: Object) -> None:
-        """Delete this object, but not another one that has taken its name meanwhile."""
+        """Delete this object, but not a newer object with the same name."""
         metadata = item["metadata"]
         options = {"preconditions": {"uid": metadata["uid"]}}
         try:
@@ -76,26 +77,26 @@ class Api:
         async with self._session.request(
             method, f"{self._url}/{path}", **arguments
         ) as response:
-            # A write that fails with 5xx, such as at a broken webhook, is reported in the status.
+            # A 5xx on a write, such as from a broken webhook, is reported in the status instead.
             if response.status == 429 or (response.status >= 500 and method == "GET"):
                 response.raise_for_status()
             try:
                 reply: Any = await response.json(content_type=None)
-            except ValueError:  # the error page of a proxy
+            except ValueError:  # for example, a proxy's error page
                 reply = None
             if response.status >= 400:
                 message = reply.get("message") if isinstance(reply, dict) else None
                 reason = message or f"{method} {path}: {response.status} {response.reason}"
                 raise Refusal(response.status, reason)
-            assert isinstance(reply, dict), f"{method} {path} is answered with an object"
+            assert isinstance(reply, dict), f"{method} {path} must return a JSON object"
             return reply
 
 
 def login(settings: kopf.OperatorSettings, **_: Any) -> kopf.ConnectionInfo:
-    """Log in by the service account, or else by KUBECONFIG.
+    """Log in with the service account, or else with KUBECONFIG.
 
     Raises:
-        HostError: there is neither.
+        HostError: neither is available.
     """
     info = kopf.login_with_service_account(settings=settings)
     host = os.environ.get("KUBERNETES_SERVICE_HOST")
@@ -105,13 +106,15 @@ def login(settings: kopf.OperatorSettings, **_: Any) -> kopf.ConnectionInfo:
         return dataclasses.replace(info, server=server)
     info = info or kopf.login_with_kubeconfig(settings=settings)
     if info is None:
-        raise HostError("no API server is known: run in a Pod, or set KUBECONFIG")
+        raise HostError(
+            "cannot find the Kubernetes API server. Run in a Pod, or set KUBECONFIG."
+        )
     return info
 
 
 @contextlib.asynccontextmanager
 async def open_api(owner: Owner, info: kopf.ConnectionInfo) -> AsyncIterator[Api]:
-    """The API for one cluster."""
+    """Open an API session for one cluster."""
     connector = aiohttp.TCPConnector(ssl=info.as_ssl_context())
     async with aiohttp.ClientSession(
         connector=connector, headers=info.as_http_headers(), timeout=_TIMEOUT
@@ -125,7 +128,7 @@ _PD_TIMEOUT_S = 2.0
 
 
 class PlacementDriver:
-    """Made by :func:`open_driver`."""
+    """A client of a cluster's placement driver. Create it with :func:`open_driver`."""
 
     def __init__(self, client: PdClient | None) -> None:
         self._client = client
@@ -133,7 +136,7 @@ class PlacementDriver:
         self._backoff = Backoff(Random(secrets.randbits(63)).stream("backoff"))
 
     async def topology(self) -> WatchTopologyReply | None:
-        """All stores and regions; None: no leader answers."""
+        """Return all stores and regions, or None if no leader responds."""
         try:
             reply: WatchTopologyReply = await self._request(WatchTopology())
         except Definite:
@@ -141,10 +144,10 @@ class PlacementDriver:
         return reply
 
     async def set_store(self, name: str, state: StoreState) -> None:
-        """Begin to drain a store, or cancel that.
+        """Start or cancel the draining of a store.
 
         Raises:
-            Definite: the placement driver refuses, or does not answer.
+            Definite: the placement driver rejects the request, or does not respond.
         """
         stores = (await self._request(WatchTopology())).stores
         store_id = next(store.id for store in stores if store.node == name)
@@ -152,14 +155,14 @@ class PlacementDriver:
 
     async def _request(self, request: object) -> Any:
         if self._client is None:
-            raise Definite("no-pd", "no member runs")
+            raise Definite("no-pd", "no placement driver member is running")
         retry_budget = RetryBudget(self._pacer, self._backoff.fork(), timeout_s=_PD_TIMEOUT_S)
         return await self._client.ask(request, retry_budget)
 
 
 @contextlib.asynccontextmanager
 async def open_driver(members: Mapping[str, str]) -> AsyncIterator[PlacementDriver]:
-    """The placement driver whose members have these addresses; it may have none yet."""
+    """Connect to the placement driver members at these addresses. There may be none yet."""
     if not members:
         yield PlacementDriver(None)
         return

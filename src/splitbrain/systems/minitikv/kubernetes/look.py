@@ -1,6 +1,6 @@
-"""One reconciliation of a cluster: observe it, take the next step, and write the new status.
+"""One reconciliation of a cluster: observe it, take the next step, and compute the new status.
 
-A call that is refused or lost does no harm: the next reconciliation decides anew.
+A rejected or lost call is harmless, because each reconciliation starts from a fresh observation.
 """
 
 from __future__ import annotations
@@ -57,14 +57,14 @@ PODS, CLAIMS, SERVICES = "pods", "persistentvolumeclaims", "services"
 
 
 class Objects(msgspec.Struct, frozen=True):
-    """What the cluster consists of."""
+    """The API objects of one cluster."""
 
     pods: Sequence[Object]
     claims: Sequence[Object]
     services: Sequence[Object]
 
     def name_conflict(self, owner: Owner) -> Condition | None:
-        """The condition ``Degraded`` if objects with the cluster's names do not belong to it."""
+        """Return a ``Degraded`` condition if objects with the cluster's names have another owner."""
         orphans, leftovers = [], []
         for item in (*self.pods, *self.claims, *self.services):
             references = item["metadata"].get("ownerReferences", ())
@@ -75,21 +75,22 @@ class Objects(msgspec.Struct, frozen=True):
                 leftovers.append(item["metadata"]["name"])
         if orphans:
             message = (
-                f"{', '.join(sorted(set(orphans)))}: these objects exist and do not belong to this "
-                "cluster; delete them, or choose another name"
+                "these objects already exist and do not belong to this cluster: "
+                f"{', '.join(sorted(set(orphans)))}. Delete them, or choose another name."
             )
             return Condition(True, "NameTaken", message)
         if leftovers:
             names = ", ".join(sorted(set(leftovers)))
             message = (
-                f"waiting until the objects of an earlier {owner.name} are deleted: {names}"
+                f"waiting for the objects of an earlier cluster named {owner.name} to be "
+                f"deleted: {names}"
             )
             return Condition(False, "Waiting", message)
         return None
 
 
 async def list_objects(api: Api, owner: Owner) -> Objects:
-    """The cluster's objects, without others that have its label."""
+    """Return the cluster's objects, ignoring unrelated objects that carry its label."""
     return Objects(
         list(filter(owner.is_named_as_part, await api.list(PODS))),
         list(filter(owner.is_named_as_part, await api.list(CLAIMS))),
@@ -98,12 +99,12 @@ async def list_objects(api: Api, owner: Owner) -> Objects:
 
 
 class Reconciliation:
-    """Observes one cluster once, and takes the step that follows.
+    """Observes one cluster once, and takes the next step.
 
     Args:
-        image: of its nodes.
-        body: the custom resource as it was read.
-        elasticity: what the rules remember of the cluster.
+        image: the container image of the cluster's nodes.
+        body: the custom resource.
+        elasticity: the state of the scaling rules for this cluster.
     """
 
     def __init__(
@@ -117,7 +118,7 @@ class Reconciliation:
         self._api = api
         self._owner = owner
         self._image = image
-        # Read all of it at once: kopf's body changes as soon as the resource does.
+        # Read every field now, because kopf's body changes whenever the resource does.
         self._raw_spec = body.get("spec") or {}
         self._generation = body["metadata"].get("generation", 0)
         self._elasticity = elasticity
@@ -139,7 +140,7 @@ class Reconciliation:
     async def _reconcile(self) -> dict[str, Any]:
         spec, problem = self._choose_spec()
         if spec is None:
-            assert problem is not None, "without a spec there is the reason"
+            assert problem is not None, "a missing spec always comes with a problem"
             return self._halted_status(problem, ready=False, progressing=False)
         try:
             items = await list_objects(self._api, self._owner)
@@ -157,7 +158,7 @@ class Reconciliation:
                 if not is_created:
                     for node in _first_nodes(spec):
                         await self._create_missing_claim(node, spec, items)
-                    is_created = True  # a later step creates each Pod that is rejected now
+                    is_created = True  # a later step retries any Pod that is rejected now
                     await self._create_first_pods(spec, observation)
                 elif (step := rollout.next_step(spec, observation)) is not None:
                     await self._carry_out(step, spec, observation, items, driver)
@@ -183,7 +184,7 @@ class Reconciliation:
     # -- the spec --------------------------------------------------------------------------------
 
     def _choose_spec(self) -> tuple[ResourceSpec | None, Condition | None]:
-        """The last spec that can be met, and if that is not the newest one, the reason."""
+        """Return the latest valid spec, and the problem with the newest spec if it is invalid."""
         try:
             check_cluster_name(self._owner.name)
         except RequestError as error:
@@ -201,7 +202,7 @@ class Reconciliation:
     def _halted_status(
         self, reason: Condition, *, ready: bool | None, progressing: bool | None
     ) -> dict[str, Any]:
-        """The status if the cluster cannot be observed, or must not be changed yet."""
+        """Return the status for a cluster that cannot be observed, or must not be changed yet."""
         conditions_by_type = {
             "Ready": replace(reason, holds=ready),
             "Progressing": replace(reason, holds=progressing),
@@ -229,17 +230,17 @@ class Reconciliation:
         missing_nodes = [node for node in _first_nodes(spec) if node not in observation.pods]
         for node in missing_nodes:
             await self._create_pod(node, spec, observation)
-        if not missing_nodes:  # all are created, but the body does not show that status yet
+        if not missing_nodes:  # the Pods exist, but the body still has the old status
             return
         node_counts = (
-            f"{spec.stores} stores, and {spec.placement_drivers} of the placement driver"
+            f"{spec.stores} stores and {spec.placement_drivers} placement driver members"
         )
         self.events.append(("Normal", "Created", f"created {node_counts}"))
 
     async def _create_pod(
         self, node: str, spec: ResourceSpec, observation: Observation
     ) -> None:
-        """Create no claim: without the old one the Pod stays pending, so no store starts empty."""
+        """Create only the Pod. If its claim is gone, it stays pending instead of starting empty."""
         pod = objects.pod(self._owner, spec, node, observation.last, self._image)
         await self._api.create(PODS, pod)
 
@@ -272,7 +273,7 @@ class Reconciliation:
             state = StoreState.OFFLINE if step.action == "drain-store" else StoreState.UP
             await driver.set_store(step.node, state)
         else:
-            raise Refusal(0, f"{step}; the operator cannot do that")
+            raise Refusal(0, f"the operator does not support this step: {step}")
         self.events.append(("Normal", camel(step.action), str(step)))
 
 
@@ -281,9 +282,9 @@ def _first_nodes(spec: ClusterSpec) -> tuple[str, ...]:
 
 
 def _skip_deleted(spec: ClusterSpec, state: ClusterState, items: Objects) -> ClusterState:
-    """The state in which stores count as stopped or removed as soon as their objects are being deleted.
+    """Treat stores as stopped or removed as soon as their objects are being deleted.
 
-    The Pod of a machine that is down remains, maybe for ever; other steps do not wait for it.
+    A Pod on a machine that is down may remain forever, and must not block other steps.
     """
     while (step := next_step(spec, state)) is not None:
         pods = _node_objects(step.node, items.pods)
@@ -303,7 +304,7 @@ def _node_objects(node: str, items: Sequence[Object]) -> list[Object]:
 
 
 def member_addresses(pods: Sequence[Object], spec: ClusterSpec) -> dict[str, str]:
-    """Addresses of the running members of the placement driver, by name."""
+    """Return the addresses of the running placement driver members, by name."""
     return {
         node: f"{pod['status']['podIP']}:{PORT}"
         for node in member_names(spec)

@@ -1,7 +1,7 @@
-"""What an administrator applies: the custom resource, the operator's rights, and the operator.
+"""The manifests that install the custom resource definition, the RBAC rules and the operator.
 
-The operator gets the rights for the calls that it makes, in its own namespace, and no others: kopf can
-do without watching other namespaces and all kinds of resources.
+The operator is permitted only the calls that it makes, and only in its own namespace. kopf is
+configured not to scan other namespaces or resource kinds.
 """
 
 from __future__ import annotations
@@ -18,15 +18,15 @@ from splitbrain.systems.minitikv.kubernetes.resource import (
 
 NAME = "minitikv-operator"
 MODULE = "splitbrain.kubernetes"
-"""The name under which ``python -m`` starts the operator in an image of any version of splitbrain."""
+"""The module that starts the operator. This name works in images of every splitbrain version."""
 
 
 def manifests(image: str, namespace: str) -> list[dict[str, Any]]:
-    """All manifests, in the order in which they are applied.
+    """Return all manifests, in the order in which they must be applied.
 
     Args:
-        image: of the operator and of the clusters' nodes.
-        namespace: where the operator runs, and whose clusters it looks after.
+        image: the container image of the operator and of the clusters' nodes.
+        namespace: the namespace in which the operator runs and manages clusters.
 
     Raises:
         RequestError: the image reference or the namespace is malformed.

@@ -1,11 +1,11 @@
-"""The API objects that a cluster consists of.
+"""The Kubernetes objects that make up a cluster.
 
-    Service demo                       gives the nodes DNS names: n1.demo.NAMESPACE.svc.cluster.local
-    Pod, PersistentVolumeClaim demo-n1   a store, and its data
-    Pod, PersistentVolumeClaim demo-pd1  a member of the placement driver
+    Service demo                         DNS names: n1.demo.NAMESPACE.svc.cluster.local
+    Pod, PersistentVolumeClaim demo-n1   a store and its data
+    Pod, PersistentVolumeClaim demo-pd1  a placement driver member and its data
 
-The custom resource owns all of them, so that Kubernetes deletes them with it, including the data.  A
-node's configuration is an annotation of its Pod, which the container reads as a file.
+The custom resource owns all of them, so deleting it also deletes them and their data. A node's
+configuration is stored in an annotation of its Pod, which the container reads as a file.
 """
 
 from __future__ import annotations
@@ -42,9 +42,9 @@ CLUSTER_LABEL = f"{GROUP}/cluster"
 NODE_LABEL = f"{GROUP}/node"
 CONFIG_ANNOTATION = f"{GROUP}/config"
 NAMES_ANNOTATION = f"{GROUP}/names"
-"""How many names of stores the node knows."""
+"""The number of store names in the node's configuration."""
 RESOURCES_ANNOTATION = f"{GROUP}/resources"
-"""The resources that the operator asked for; admission controllers may change the Pod's own."""
+"""The resources that the operator requested. Admission controllers may change those of the Pod."""
 ZONE_LABEL = "topology.kubernetes.io/zone"
 
 _SCALE = 1 / 3
@@ -53,7 +53,7 @@ _DEFAULT_DISK = "10Gi"
 
 
 class Owner(msgspec.Struct, frozen=True, kw_only=True):
-    """The custom resource that declares a cluster; ``domain`` is the DNS domain of Kubernetes."""
+    """The custom resource that declares a cluster. ``domain`` is the Kubernetes DNS domain."""
 
     name: str
     namespace: str
@@ -64,18 +64,18 @@ class Owner(msgspec.Struct, frozen=True, kw_only=True):
         return f"{self.name}-{node}"
 
     def address(self, node: str) -> str:
-        """The node's address.  The final dot keeps resolvers from trying their search domains."""
+        """Return the node's address. The trailing dot stops resolvers from trying search domains."""
         return f"{node}.{self.name}.{self.namespace}.svc.{self.domain}.:{PORT}"
 
     def is_named_as_part(self, item: Object) -> bool:
-        """Whether a labelled Pod or claim is a node's, and not one that a user has given the label."""
+        """Whether a Pod or claim is really a node's, as opposed to one that a user has labeled."""
         node = item["metadata"]["labels"].get(NODE_LABEL, "")
         is_node = re.fullmatch(r"(pd|n)[1-9][0-9]*", node) is not None
         return is_node and item["metadata"]["name"] == self.object_name(node)
 
     @property
     def selector(self) -> str:
-        """Selects the cluster's objects."""
+        """The label selector for the cluster's objects."""
         return f"{CLUSTER_LABEL}={self.name}"
 
     def metadata(self, name: str, node: str = "") -> dict[str, Any]:
@@ -99,7 +99,7 @@ class Owner(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def service(owner: Owner) -> Object:
-    """Resolves names of nodes, even before they are ready: nodes need each other to become ready."""
+    """Return the headless Service. It includes unready nodes, which need each other to get ready."""
     return {
         "apiVersion": "v1",
         "kind": "Service",
@@ -114,7 +114,7 @@ def service(owner: Owner) -> Object:
 
 
 def claim(owner: Owner, spec: ClusterSpec, node: str) -> Object:
-    """The node's disk."""
+    """Return the PersistentVolumeClaim for the node's data."""
     return {
         "apiVersion": "v1",
         "kind": "PersistentVolumeClaim",
@@ -127,7 +127,7 @@ def claim(owner: Owner, spec: ClusterSpec, node: str) -> Object:
 
 
 def pod(owner: Owner, spec: ResourceSpec, node: str, last: int, image: str) -> Object:
-    """The node's process; the Pod cannot start without its claim."""
+    """Return the node's Pod, which cannot start without its claim."""
     stores = store_names(spec, last)
     config = node_config(owner, spec, node, stores)
     metadata = owner.metadata(owner.object_name(node), node)
@@ -186,7 +186,7 @@ def pod(owner: Owner, spec: ResourceSpec, node: str, last: int, image: str) -> O
 
 
 def has_current_resources(pod: Object, spec: ResourceSpec, node: str) -> bool:
-    """Whether the Pod was created with the resources that the spec now gives its node."""
+    """Whether the Pod was created with the resources that the spec currently assigns to its node."""
     text: str = pod["metadata"].get("annotations", {}).get(RESOURCES_ANNOTATION, "{}")
     return text == _resources_text(spec, node)
 
@@ -202,7 +202,7 @@ _CONFIG_FILE = {
 
 
 def _anti_affinity(owner: Owner, nodes: Sequence[str]) -> dict[str, Any]:
-    """Prefer machines that run none of the other nodes."""
+    """Return an affinity that prefers machines that run none of the other nodes."""
     term = {
         "topologyKey": "kubernetes.io/hostname",
         "labelSelector": {
@@ -233,7 +233,7 @@ def node_config(
 
 
 def condition(conditions: Sequence[Object], kind: str) -> Object:
-    """The condition of that type; empty if there is none."""
+    """Return the condition of this type, or an empty mapping."""
     return next((condition for condition in conditions if condition.get("type") == kind), {})
 
 
@@ -246,7 +246,7 @@ def is_ready(pod: Object) -> bool:
 
 
 def is_deleted(item: Object) -> bool:
-    """Whether its deletion has begun; it may take long, such as while a Pod's machine is down."""
+    """Whether the object is being deleted, which can take long if a Pod's machine is down."""
     return "deletionTimestamp" in item["metadata"]
 
 
@@ -256,7 +256,7 @@ def age_s(item: Object, now: datetime) -> float:
 
 
 def seconds_since(timestamp: str | None, now: datetime) -> float:
-    """Seconds since a timestamp; 0 if there is none."""
+    """Return the seconds since a timestamp, or 0 if there is none."""
     return (now - datetime.fromisoformat(timestamp)).total_seconds() if timestamp else 0.0
 
 

@@ -1,9 +1,9 @@
-"""The cluster as Kubernetes and the placement driver describe it, as a ``ClusterState``.
+"""Builds a ``ClusterState`` from the reports of Kubernetes and the placement driver.
 
-Kubernetes reports which processes there are, and, by their readiness, since when one has been silent.
-The placement driver reports where the data are.  What neither knows is kept in the resource's status:
-since when a node without a Pod has been silent, and each store's state at the placement driver's last
-answer.
+Kubernetes reports which processes exist, and their readiness shows how long one has been
+unresponsive. The placement driver reports where the data is. Two things that neither records are
+kept in the resource's status: the time since which a node without a Pod has been unresponsive, and
+the last membership that the placement driver reported for each store.
 """
 
 from __future__ import annotations
@@ -55,7 +55,8 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True, rename="camel", omit
     """An entry of ``status.nodes``.
 
     Attributes:
-        silent_since: in UTC, as Kubernetes writes times; empty: it answers.
+        silent_since: when the node stopped responding, as a Kubernetes timestamp. Empty if it
+            responds.
         starting: the node is new, and its Pod has never been ready.
     """
 
@@ -67,14 +68,15 @@ class NodeStatus(msgspec.Struct, frozen=True, kw_only=True, rename="camel", omit
 
 
 class RegionCounts(msgspec.Struct, frozen=True, kw_only=True):
-    """How many regions there are, and how many of them are unhealthy.
+    """The total number of regions, and the numbers of unhealthy ones.
 
     Attributes:
-        under_replicated: with too few replicas that are on live stores and respond to their leader.
-        without_majority: with most of their replicas on stores that do not answer.
-        incomplete: under-replicated, or with a replica that lags behind.
-        leaderless: without a majority, or with a leader that the placement driver does not know:
-            after a change of its own leader it has to wait for heartbeats.
+        under_replicated: regions with too few replicas that are on live stores and respond to their
+            leader.
+        without_majority: regions that lack a majority of replicas on responsive stores.
+        incomplete: regions that are under-replicated, or have a lagging replica.
+        leaderless: regions that lack a majority, or whose leader is unknown to the placement
+            driver. After its own leader changes, the placement driver must wait for heartbeats.
     """
 
     total: int
@@ -85,11 +87,11 @@ class RegionCounts(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class PodState(msgspec.Struct, frozen=True, kw_only=True):
-    """A node's Pod.
+    """The state of a node's Pod.
 
     Attributes:
-        ready_s: seconds since it became ready; 0 if it is not ready.
-        is_outdated: the spec's resources have changed since it was created.
+        ready_s: seconds since the Pod became ready, or 0 if it is not ready.
+        is_outdated: the spec's resources have changed since the Pod was created.
     """
 
     age_s: float
@@ -100,14 +102,14 @@ class PodState(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Observation(msgspec.Struct, frozen=True, kw_only=True):
-    """The state, and what the next reconciliation has to know of it.
+    """The cluster's state, and the details that the next reconciliation needs.
 
     Attributes:
-        regions: None if the placement driver does not answer.
+        regions: None if the placement driver does not respond.
         last: the highest number that a store has ever had.
         is_bootstrapped: the first region exists, so the cluster may hold data.
-        pods: the Pods, by the names of their nodes.
-        problems: what Kubernetes reports about nodes that cannot run.
+        pods: the Pods, by node name.
+        problems: the reasons that Kubernetes gives for nodes that cannot run.
     """
 
     state: ClusterState
@@ -120,7 +122,7 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def current_nodes(self) -> list[NodeStatus]:
-        """The nodes, without removed stores whose objects still wait for their deletion."""
+        """The nodes, excluding removed stores whose objects have not been deleted yet."""
         names = {driver.name for driver in self.state.drivers}
         names |= {store.name for store in self.state.stores if store.membership != "gone"}
         return [node for node in self.nodes if node.name in names]
@@ -134,12 +136,12 @@ def observe(
     old_nodes: Sequence[NodeStatus],
     now: datetime,
 ) -> Observation:
-    """Combine what Kubernetes, the placement driver and the old status say.
+    """Combine the reports of Kubernetes and the placement driver with the previous status.
 
     Args:
-        claims: the volume claims; a store that has one is part of the cluster.
-        topology: what the placement driver's leader reports; None if it does not answer.
-        old_nodes: the nodes at the last reconciliation.
+        claims: the volume claims. A store that has one is part of the cluster.
+        topology: the report of the placement driver's leader, or None if it does not respond.
+        old_nodes: the nodes at the previous reconciliation.
     """
     is_bootstrapped = bool(topology and topology.regions) or any(
         node.regions for node in old_nodes
@@ -220,7 +222,7 @@ def _problems(
 
 
 class _Nodes:
-    """What is known of single nodes.  ``is_bootstrapped``: the first stores have joined."""
+    """Derives the state of individual nodes. ``is_bootstrapped`` means the first stores joined."""
 
     def __init__(
         self,
@@ -246,7 +248,7 @@ class _Nodes:
         if membership in (None, "joining") and (
             not self._is_bootstrapped or self._phase(name) == "Pending"
         ):
-            # Pulling images and attaching disks may take long: such a store is not replaced.
+            # Pulling images and attaching disks can be slow, so do not replace such a store.
             silent_s = min(silent_s, self._spec.recovery.restart_after_s)
         return StoreState(
             name=name,
@@ -274,9 +276,10 @@ class _Nodes:
         )
 
     def has_ended(self, name: str) -> bool:
-        """Whether a new Pod is needed: Kubernetes restarts containers itself.
+        """Whether the node needs a new Pod. Kubernetes restarts failed containers by itself.
 
-        A Pod that is being deleted does not count: Kubernetes removes it once it has ended.
+        A Pod that is being deleted does not count, because Kubernetes removes it once it has
+        exited.
         """
         pod = self._pods.get(name)
         if pod is None:
@@ -288,7 +291,7 @@ class _Nodes:
         return phase
 
     def silent_since(self, name: str) -> str:
-        """Empty if the node answers.  A new Pod does not end the silence; only its answer does."""
+        """Return when the node stopped responding, or "". A new Pod does not reset this time."""
         pod = self._pods.get(name)
         old_status = self._old_statuses.get(name)
         since = write_time(self._now)
@@ -328,7 +331,7 @@ def _count_regions(
 
 
 def _common_names(spec: ClusterSpec, pods: Sequence[Object], last: int) -> Sequence[str]:
-    """Names of stores that every node knows."""
+    """Return the store names that are in the configuration of every node."""
     names = store_names(spec, last)
     counts = (
         int(pod["metadata"].get("annotations", {}).get(NAMES_ANNOTATION, 0)) for pod in pods
@@ -349,7 +352,7 @@ _NORMAL_WAITS = ("ContainerCreating", "PodInitializing")
 
 
 class Problem(msgspec.Struct, frozen=True):
-    """A node's problem; ``reason`` is a word such as ``Unschedulable`` or ``ImagePullBackOff``."""
+    """A problem with a node. ``reason`` is a code such as ``Unschedulable`` or ``ImagePullBackOff``."""
 
     node: str
     reason: str
@@ -357,7 +360,7 @@ class Problem(msgspec.Struct, frozen=True):
 
 
 def pod_problems(node: str, pod: Object, now: datetime) -> Iterator[Problem]:
-    """Why the Pod does not run; nothing if it runs, is starting normally, or is being deleted."""
+    """Yield the reasons why a Pod is not running, unless it is starting normally or being deleted."""
     if is_deleted(pod) or is_ready(pod):
         return
     status = pod.get("status", {})
@@ -383,7 +386,7 @@ def pod_problems(node: str, pod: Object, now: datetime) -> Iterator[Problem]:
 
 
 def claim_problems(node: str, claim: Object) -> Iterator[Problem]:
-    """Why a node that is still needed will lose its data, or has lost them."""
+    """Yield the reasons why a node that is still needed has lost its data, or is about to."""
     if is_deleted(claim):
         yield Problem(node, "VolumeDeleted", "the volume claim is being deleted")
     elif claim.get("status", {}).get("phase") == "Lost":

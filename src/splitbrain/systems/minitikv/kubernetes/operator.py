@@ -1,6 +1,7 @@
-"""The operator: keeps each cluster of its namespace as its custom resource says.
+"""The operator, which keeps each cluster in its namespace in line with the custom resource.
 
-Every few seconds it observes each cluster, takes the next step, and writes the status; see ``look``.
+Every few seconds, it observes each cluster, takes the next step, and writes the status. See
+``Reconciliation``.
 """
 
 from __future__ import annotations
@@ -42,7 +43,7 @@ _log = logging.getLogger(__name__)
 
 
 def registry(image: str, domain: str, settings: kopf.OperatorSettings) -> kopf.OperatorRegistry:
-    """The operator's handlers; ``domain`` is the DNS domain of Kubernetes."""
+    """Return the operator's handlers. ``domain`` is the Kubernetes DNS domain."""
     handlers = kopf.OperatorRegistry()
     kopf.on.login(registry=handlers)(login)
 
@@ -68,7 +69,7 @@ def registry(image: str, domain: str, settings: kopf.OperatorSettings) -> kopf.O
 
     @kopf.timer(GROUP, VERSION, PLURAL, interval=_COLLECT_S, registry=handlers)
     async def collect(body: kopf.Body, **_: Any) -> None:
-        """Delete versions that are older than the spec says."""
+        """Delete versions that are older than the spec's ``keep_versions``."""
         applied = (body.get("status") or {}).get("applied")
         spec = msgspec.json.decode(applied, type=ResourceSpec) if applied else ResourceSpec()
         if not spec.keep_versions:
@@ -79,7 +80,7 @@ def registry(image: str, domain: str, settings: kopf.OperatorSettings) -> kopf.O
                 members = member_addresses((await list_objects(api, owner)).pods, spec)
             await delete_versions(tuple(members.values()), spec.keep_versions_s)
         except (aiohttp.ClientError, OSError, Refusal, Definite, SplitbrainError) as error:
-            _log.warning("%s: old versions are not deleted yet: %s", owner.name, error)
+            _log.warning("%s: could not delete old versions, will retry: %s", owner.name, error)
 
     return handlers
 
@@ -100,16 +101,16 @@ def _read_domain() -> str:
 
 
 def _last_wish(status: Mapping[str, Any]) -> Wish:
-    """What the rules asked for before the operator started again."""
+    """Restore what the scaling rules requested before the operator restarted."""
     reason = status.get("wantedReason", "")
     return Wish(stores=status["wantedStores"], reason=reason) if reason else Wish()
 
 
 async def operate(image: str, namespace: str) -> None:
-    """Manage the clusters of a namespace until cancelled; ``image`` is that of their nodes.
+    """Manage the clusters of a namespace until cancelled. Their nodes run ``image``.
 
     Raises:
-        HostError: no API server is known.
+        HostError: the API server cannot be found.
         RequestError: the image reference or the namespace is malformed.
     """
     check_image(image)
@@ -118,7 +119,7 @@ async def operate(image: str, namespace: str) -> None:
     _log.info("managing the namespace %s in the DNS domain %s", namespace, domain)
     settings = kopf.OperatorSettings()
     login(settings)
-    settings.scanning.disabled = True  # it needs rights on all namespaces and resources
+    settings.scanning.disabled = True  # scanning requires cluster-wide permissions
     settings.posting.reporting_component = NAME
     settings.background.cancellation_polling = LOOK_S  # a deletion waits for the running timer
     settings.persistence.finalizer = f"{GROUP}/operator"

@@ -1,6 +1,6 @@
 """The custom resource ``MinitikvCluster``: its names, its spec and its definition.
 
-The spec has the keys of ``cluster.toml``, and the resources of the Pods:
+The spec has the keys of ``cluster.toml``, plus the resources of the Pods:
 
 >>> spec = read_resource_spec({"cpus": 2, "resources": {"requests": {"memory": "1Gi"}}})
 >>> spec.container_resources("n1")
@@ -8,8 +8,8 @@ The spec has the keys of ``cluster.toml``, and the resources of the Pods:
 >>> spec.container_resources("pd1")
 {'requests': {'memory': '1Gi'}}
 
-The schema that the API server checks is derived from ``ResourceSpec``.  The server checks the name and
-each field alone.  Contradictions between fields are reported by the condition ``Degraded``.
+The API server validates the name and each individual field against a schema that is derived from
+``ResourceSpec``. The operator reports contradictions between fields in the ``Degraded`` condition.
 """
 
 from __future__ import annotations
@@ -57,7 +57,7 @@ _IMAGE = re.compile(
 
 
 def check_cluster_name(name: str) -> None:
-    """Raise RequestError if no Service can have this name."""
+    """Raise RequestError if the name is not valid for a Service."""
     if len(name) > NAME_LENGTH_MAX or not re.fullmatch(CLUSTER_NAME, name):
         raise RequestError(
             f"{name!r} is not a valid cluster name; use at most {NAME_LENGTH_MAX} lowercase "
@@ -66,7 +66,7 @@ def check_cluster_name(name: str) -> None:
 
 
 def check_namespace(name: str) -> None:
-    """Raise RequestError if no namespace can have this name."""
+    """Raise RequestError if the name is not valid for a namespace."""
     if len(name) > NAME_LENGTH_MAX or not re.fullmatch(_NAMESPACE, name):
         raise RequestError(
             f"{name!r} is not a valid namespace; use at most {NAME_LENGTH_MAX} lowercase "
@@ -84,7 +84,7 @@ def check_image(reference: str) -> None:
 
 
 def cluster_domain(resolv_conf: str) -> str:
-    r"""The DNS domain of the Kubernetes cluster, from the search list in a Pod's resolv.conf.
+    r"""Return the Kubernetes DNS domain, based on the search list in a Pod's resolv.conf.
 
     >>> cluster_domain("search svc.svc.example.org svc.example.org example.org\noptions ndots:5")
     'example.org'
@@ -101,7 +101,7 @@ ResourceName: TypeAlias = Literal["cpu", "memory", "ephemeral-storage"]
 QUANTITY = (
     r"([0-9]{1,20}(?:\.[0-9]{0,20})?|\.[0-9]{1,20})([KMGTPE]i|[mkMGTPE]|[eE][-+]?[0-9]{1,2})?"
 )
-"""A Kubernetes quantity that is not negative: the number, and its suffix."""
+"""Matches a non-negative Kubernetes quantity. The groups are the number and its suffix."""
 _FACTORS = {
     "": Fraction(1),
     "m": Fraction(1, 1000),
@@ -111,7 +111,7 @@ _FACTORS = {
 
 
 class Resources(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """The requests and limits of a container, in the notation of Kubernetes."""
+    """The requests and limits of a container, in Kubernetes notation."""
 
     requests: dict[ResourceName, int | str] = {}
     limits: dict[ResourceName, int | str] = {}
@@ -129,7 +129,7 @@ class ResourceSpec(ClusterSpec, frozen=True, kw_only=True):
     placement_driver_resources: Resources | None = None
 
     def container_resources(self, node: str) -> dict[str, dict[str, str]]:
-        """The ``resources`` field of this node's container."""
+        """Return the ``resources`` field of this node's container."""
         is_store = node not in member_names(self)
         chosen = (
             self.resources if is_store else self.placement_driver_resources or self.resources
@@ -164,7 +164,9 @@ def _check_resources(field: str, resources: Mapping[str, Mapping[str, str]]) -> 
     for kind, values in resources.items():
         for name, text in values.items():
             if not re.fullmatch(QUANTITY, text):
-                problem = f"{text!r} is not a quantity; write it as 500m, 2 or 1Gi"
+                problem = (
+                    f"{text!r} is not a valid quantity; expected a value such as 500m, 2 or 1Gi"
+                )
                 raise InvalidSpec((field, kind, name), problem)
     for name, request in resources.get("requests", {}).items():
         limit = resources.get("limits", {}).get(name)
@@ -174,7 +176,7 @@ def _check_resources(field: str, resources: Mapping[str, Mapping[str, str]]) -> 
 
 
 def _amount(quantity: str) -> Fraction:
-    """The value of a quantity.
+    """Parse a quantity.
 
     >>> [float(_amount(text)) for text in ("500m", "1.5Ki", "2k", "1e3")]
     [0.5, 1536.0, 2000.0, 1000.0]
@@ -192,7 +194,7 @@ _TYPES = {str: "string", int: "integer", float: "number"}
 
 
 def definition() -> dict[str, Any]:
-    """The CustomResourceDefinition."""
+    """Return the CustomResourceDefinition."""
     version = {
         "name": VERSION,
         "served": True,
@@ -200,15 +202,17 @@ def definition() -> dict[str, Any]:
         "subresources": {"status": {}},
         "additionalPrinterColumns": [
             _column("Ready", "string", '.status.conditions[?(@.type=="Ready")].status'),
-            _column("Stores", "integer", ".status.readyStores", "stores that answer"),
-            _column("Wanted", "integer", ".status.wantedStores", "stores that there should be"),
+            _column(
+                "Stores", "integer", ".status.readyStores", "Number of stores that respond."
+            ),
+            _column("Wanted", "integer", ".status.wantedStores", "Desired number of stores."),
             _column("Regions", "integer", ".status.regions"),
             _column("Status", "string", ".status.message"),
             _column("Age", "date", ".metadata.creationTimestamp"),
         ],
         "schema": {
             "openAPIV3Schema": {
-                "description": "A minitikv that the operator keeps as its spec says.",
+                "description": "A minitikv cluster that is managed by the operator.",
                 "type": "object",
                 "required": ["spec"],
                 "properties": {"metadata": _METADATA, "spec": spec_schema(), "status": _STATUS},
@@ -243,10 +247,10 @@ def _column(name: str, kind: str, path: str, description: str = "") -> dict[str,
 
 
 def spec_schema() -> dict[str, Any]:
-    """The schema of ``spec``, in the form that Kubernetes calls structural.
+    """Return the structural schema of ``spec``.
 
-    It has no defaults: the API server would write them into each resource, which would then keep them
-    even if a newer operator has others.
+    The schema has no defaults. The API server would write them into each resource, which would then
+    keep them even if a newer operator has different defaults.
     """
     _, definitions = msgspec.json.schema_components([ResourceSpec])
     for name, schema in definitions.items():
@@ -257,7 +261,7 @@ def spec_schema() -> dict[str, Any]:
 
 
 def _structural(schema: dict[str, Any], definitions: dict[str, Any]) -> dict[str, Any]:
-    """The schema without references, and with a type at each level."""
+    """Inline the references of a schema, and give every level a type."""
     if _INT_OR_STRING in schema:
         return dict(schema)
     if "anyOf" in schema:  # an optional field
@@ -269,7 +273,7 @@ def _structural(schema: dict[str, Any], definitions: dict[str, Any]) -> dict[str
     result = {key: value for key, value in schema.items() if key in kept_keys}
     if "enum" in schema:
         result["type"] = _TYPES[type(schema["enum"][0])]
-    if "exclusiveMinimum" in schema:  # a number in JSON Schema, a switch in OpenAPI 3.0
+    if "exclusiveMinimum" in schema:  # a number in JSON Schema, but a boolean in OpenAPI 3.0
         result |= {"minimum": schema["exclusiveMinimum"], "exclusiveMinimum": True}
     if "items" in schema:
         result["items"] = _structural(schema["items"], definitions)
@@ -300,17 +304,23 @@ _STATUS = _object(
     message=_STRING,
     readyStores=_INTEGER,
     wantedStores=_INTEGER,
-    wantedReason={**_STRING, "description": "Why a rule wants more stores than the spec."},
+    wantedReason={
+        **_STRING,
+        "description": "Why a scaling rule requests more stores than the spec.",
+    },
     regions=_INTEGER,
     applied={
         **_STRING,
-        "description": "The spec that the cluster follows, in JSON: the last one that can be met.",
+        "description": "The spec that is in effect, as JSON. This is the latest valid spec.",
     },
     nodes={
         "type": "array",
         "items": _object(
             name=_STRING,
-            membership={**_STRING, "description": "joining, up, leaving or gone; of a store"},
+            membership={
+                **_STRING,
+                "description": "A store's membership: joining, up, leaving or gone.",
+            },
             regions=_INTEGER,
             silentSince=_TIME,
             starting={"type": "boolean", "description": "The node's Pod has never been ready."},

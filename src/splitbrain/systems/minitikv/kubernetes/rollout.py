@@ -1,8 +1,8 @@
-"""Chooses the next step: that of ``reconcile.plan``, or the replacement of an outdated Pod.
+"""Chooses the next step, which either replaces an outdated Pod or comes from ``reconcile.plan``.
 
-A Pod is outdated if the spec's resources have changed since it was created.  Pods that serve data are
-replaced one at a time, and only while the cluster is healthy.  Other Pods are replaced immediately,
-because their old resources may be the reason why they do not run.
+A Pod is outdated if the spec's resources have changed since it was created. Pods that serve data
+are replaced one at a time, and only while the cluster is healthy. Other Pods are replaced
+immediately, because their old resources may be the reason why they do not run.
 """
 
 from __future__ import annotations
@@ -13,11 +13,11 @@ from splitbrain.systems.minitikv.reconcile.plan import SETTLED, Step
 from splitbrain.systems.minitikv.reconcile.spec import ClusterSpec
 
 _STABLE_S = 10.0
-"""A Pod is ready once its port is open.  This is the time that it then gets to catch up."""
+"""Time for a Pod to catch up after it becomes ready, which happens as soon as its port is open."""
 
 
 def next_step(spec: ClusterSpec, observation: Observation) -> Step | None:
-    """The next step; None if the cluster is as specified, or the operator has to wait."""
+    """Return the next step, or None if the cluster matches the spec or the operator must wait."""
     pods = _current_pods(observation)
     is_stable = _plan_status(spec, observation) == SETTLED and all(
         not pod.is_deleted and pod.ready_s >= _STABLE_S for pod in pods.values()
@@ -35,7 +35,7 @@ def next_step(spec: ClusterSpec, observation: Observation) -> Step | None:
 
 
 def progress(spec: ClusterSpec, observation: Observation) -> str:
-    """The next step, or what the operator waits for; ``SETTLED`` if there is neither."""
+    """Describe the next step or what the operator is waiting for, or return ``SETTLED``."""
     if (step := next_step(spec, observation)) is not None:
         return str(step)
     message = _plan_status(spec, observation)
@@ -51,7 +51,7 @@ def _current_pods(observation: Observation) -> dict[str, PodState]:
 
 
 def _plan_status(spec: ClusterSpec, observation: Observation) -> str:
-    """The status of the plan, which waits only for stores, extended to the placement driver."""
+    """Extend the plan's status, which covers only stores, to the placement driver."""
     message = plan.status(spec, observation.state)
     silent_members = [driver.name for driver in observation.state.drivers if driver.silent_s]
     if message == SETTLED and silent_members:

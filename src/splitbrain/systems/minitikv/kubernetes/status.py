@@ -1,11 +1,11 @@
-"""The status of the custom resource, with the conditions that users of ``kubectl`` wait for.
+"""The status of the custom resource, including the conditions for ``kubectl wait``.
 
-    Ready         the cluster serves: each region has a majority of its replicas
-    Progressing   steps are being taken towards the spec; false once the cluster is as specified
-    Degraded      something needs attention: the spec, a Pod, a volume, replicas, or a rejected call;
+    Ready         every region has a majority of its replicas, so the cluster can serve
+    Progressing   the operator is taking steps; false once the cluster matches the spec
+    Degraded      the spec, a Pod, a volume, the replicas or a rejected call needs attention;
                   unknown while the first nodes start
 
-A condition's ``reason`` is a word for programs, its ``message`` a sentence for people.
+A condition's ``reason`` is machine-readable, and its ``message`` is for people.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ _START_S = 60.0
 
 
 class Condition(msgspec.Struct, frozen=True):
-    """A condition without its times; ``holds`` is None if that is unknown."""
+    """A condition without its timestamps. ``holds`` is None if the status is unknown."""
 
     holds: bool | None
     reason: str
@@ -35,7 +35,7 @@ class Condition(msgspec.Struct, frozen=True):
 
 
 def camel(words: str) -> str:
-    """A reason in the form of Kubernetes.
+    """Convert a hyphenated name to the CamelCase that Kubernetes uses for reasons.
 
     >>> camel("add-store")
     'AddStore'
@@ -51,14 +51,14 @@ def status_of(
     generation: int,
     now: datetime,
 ) -> dict[str, Any]:
-    """The whole status.
+    """Return the complete status.
 
     Args:
-        problem: a spec that was refused, or a call that was: the cause of ``Degraded``.
-        generation: of the resource that was read.
+        problem: an invalid spec or a rejected call, which becomes the ``Degraded`` condition.
+        generation: the generation of the resource that was read.
     """
     progressing = _progressing(spec, observation)
-    if problem and not progressing.holds:  # the cluster follows an earlier spec
+    if problem and not progressing.holds:  # an earlier spec is in effect
         progressing = Condition(False, problem.reason, problem.message)
     degraded = problem or _degraded(spec, observation)
     conditions_by_type = {
@@ -88,7 +88,7 @@ def conditions(
     generation: int,
     now: datetime,
 ) -> list[dict[str, Any]]:
-    """All conditions; one whose status has not changed keeps the time of its last transition."""
+    """Serialize the conditions. A condition whose status is unchanged keeps its transition time."""
     result = []
     for kind, new_condition in conditions_by_type.items():
         status_text = "Unknown" if new_condition.holds is None else str(new_condition.holds)
@@ -111,13 +111,13 @@ def conditions(
 
 def _ready(regions: RegionCounts | None) -> Condition:
     if regions is None:
-        return Condition(False, "NoPlacementDriver", "the placement driver does not answer")
+        return Condition(False, "NoPlacementDriver", "the placement driver is not responding")
     if not regions.total:
         return Condition(False, "Starting", "the first stores have not joined yet")
     if regions.without_majority:
         message = f"{regions.without_majority} of {regions.total} regions have no majority"
         return Condition(False, "NoMajority", message)
-    return Condition(True, "Serving", "each region has a majority")
+    return Condition(True, "Serving", "every region has a majority")
 
 
 def _progressing(spec: ClusterSpec, observation: Observation) -> Condition:
@@ -130,7 +130,7 @@ def _progressing(spec: ClusterSpec, observation: Observation) -> Condition:
 
 
 def _degraded(spec: ClusterSpec, observation: Observation) -> Condition:
-    """Whether something is wrong; that stores join or leave is normal."""
+    """Return the ``Degraded`` condition. Stores that are joining or leaving do not count."""
     if observation.problems:
         return _reported_problems(observation.problems)
     regions = observation.regions
@@ -141,27 +141,27 @@ def _degraded(spec: ClusterSpec, observation: Observation) -> Condition:
             if node.silent_since and not (node.starting and node.name in observation.pods)
         ]
         if silent_nodes:
-            return Condition(True, "NodesSilent", f"{', '.join(silent_nodes)}: no answer")
+            return Condition(True, "NodesSilent", f"no response from {', '.join(silent_nodes)}")
         if regions is None:
-            message = "the placement driver does not answer; check DNS and network policies"
+            message = "the placement driver is not responding; check DNS and network policies"
             return Condition(True, "NoPlacementDriver", message)
         if count := regions.under_replicated:
             message = (
                 f"{count} of {regions.total} regions have fewer than {spec.replicas} replicas"
             )
             return Condition(True, "MissingReplicas", message)
-    return _starting(observation) or Condition(False, "AsExpected", "all nodes answer")
+    return _starting(observation) or Condition(False, "AsExpected", "all nodes are responding")
 
 
 def _reported_problems(problems: Sequence[Problem]) -> Condition:
-    """The first problem, with all nodes that have the same reason."""
+    """Report the first problem, together with all nodes that have the same reason."""
     first = problems[0]
     nodes = dict.fromkeys(p.node for p in problems if p.reason == first.reason)
     return Condition(True, first.reason, f"{', '.join(nodes)}: {first.message}")
 
 
 def _starting(observation: Observation) -> Condition | None:
-    """The condition while the cluster or a new store starts; None if all have joined."""
+    """Return the condition while the cluster or a new store starts, or None once all have joined."""
     pods = observation.pods
     nodes = [
         node.name

@@ -1,12 +1,12 @@
-"""A cluster as it is declared: from a file to the steps that make it so, and keep it so.
+"""Brings a cluster to the state that a specification declares, and keeps it there.
 
-    spec      ClusterSpec: what the user wants, read from TOML, and the nodes that follow from it
-    state     ClusterState: what is observed
-    rules     which stores the load asks for, and when a disk will be full
+    spec      ClusterSpec: the desired state, read from TOML, and the nodes derived from it
+    state     ClusterState: the observed state
+    rules     scaling rules, and the forecast of when a disk will be full
     plan      next_step(spec, state): the next safe step, with its reason
-    loop      observes, decides and acts on a platform that it knows only by a Protocol
-    testbed   such a platform: the nodes of a test, or of ``splitbrain up``
-    growth    another one: modelled stores, which simulate a week in a moment
+    loop      the control loop, which observes and acts through the Platform protocol
+    testbed   a Platform for the nodes of a test or of ``splitbrain up``
+    growth    a Platform of modeled stores, which simulates a week in seconds
 
-The first four are pure.
+The first four modules are free of side effects.
 """

@@ -1,11 +1,11 @@
-"""Simulates a week in a moment: the steps that a cluster takes while its data grow.
+"""Simulates the steps that a cluster takes while its data grows over days.
 
-The specification, the rules and the placement driver are the real ones.  Only the stores are modelled:
-they have regions of some size, and do at once what the placement driver asks.  Time passes in rounds of
-five minutes, each long enough to copy a replica.
+The specification, the rules and the placement driver are the real ones. Only the stores are
+modeled: they hold regions of a given size, and execute the placement driver's requests immediately.
+Time advances in rounds of five minutes, which is long enough to copy a replica.
 
-    week = simulate(spec, lambda share: 1 + 9 * share)  # tenfold at the end
-    week.lines                       # each step with its time, and the size of the cluster then
+    week = simulate(spec, lambda fraction: 1 + 9 * fraction)  # the data grows tenfold
+    week.lines  # each step, with its time and the size of the cluster
 """
 
 from __future__ import annotations
@@ -54,13 +54,13 @@ from splitbrain.systems.minitikv.reconcile.state import ClusterState, StoreState
 ROUND_S = 300.0
 DAY_S = 86_400.0
 _DISK = "100G"
-"""The size of disks if the specification gives none."""
+"""The disk size if the specification has none."""
 _FIRST_DISK_USE = 0.2
-"""The share of the disks that is in use at first."""
+"""The fraction of disk space that is in use at the start."""
 _REGIONS_PER_DISK = 12
-"""A modelled region is split when it fills this part of a disk."""
+"""A modeled region is split when it exceeds the disk size divided by this number."""
 _REGION_BYTES = 96 << 20
-"""The size of TiKV's regions; a modelled one stands for many."""
+"""The size of a TiKV region. One modeled region represents many of them."""
 _HEARTBEATS_MAX = 12
 _MEMBERSHIPS = {
     PdStoreState.UP: "up",
@@ -68,18 +68,18 @@ _MEMBERSHIPS = {
     PdStoreState.TOMBSTONE: "gone",
 }
 _FIRST_CPU_USE = 0.4
-"""The share of the processors that is in use at first, on average over a day."""
+"""The fraction of CPU capacity that is in use at the start, averaged over a day."""
 
 
 class Line(msgspec.Struct, frozen=True, kw_only=True):
     """One step or warning.
 
     Attributes:
-        time_s: since the beginning.
-        text: the step with its reason.
-        stores: how many stores there are then.
-        data_bytes: without replicas.
-        disk: the share in use of the fullest disk.
+        time_s: the time since the start.
+        text: the step and its reason.
+        stores: the number of stores at that time.
+        data_bytes: the size of the data, not counting replication.
+        disk: the used fraction of the fullest disk.
     """
 
     time_s: float
@@ -90,15 +90,15 @@ class Line(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Growth(msgspec.Struct, frozen=True, kw_only=True):
-    """What happened.
+    """The result of a simulation.
 
     Attributes:
-        steps: those that were taken, each with its time.
-        stores: how many there are at the end.
-        stores_max: the most stores at one time.
-        full_s: when a disk was full; None: none was.
-        disk: the share in use of the fullest disk at the end.
-        status: of the cluster at the end; see ``plan.status``.
+        steps: the steps that were taken, each with its time.
+        stores: the number of stores at the end.
+        stores_max: the largest number of stores at any time.
+        full_s: when a disk first became full, or None if none did.
+        disk: the used fraction of the fullest disk at the end.
+        status: the status of the cluster at the end. See ``plan.status``.
     """
 
     lines: tuple[Line, ...]
@@ -118,12 +118,12 @@ def simulate(
     seed: int = 0,
     until_full: bool = False,
 ) -> Growth:
-    """Run the modelled cluster for some days.
+    """Simulate the cluster for ``days`` days.
 
     Args:
-        spec: the cluster; its disks are a fifth full at first.
-        growth: from the share of the time that has passed to the factor by which data have grown.
-        seed: of the regions' sizes.
+        spec: the cluster. Its disks are 20% full at the start.
+        growth: maps the elapsed fraction of the time to the factor by which the data has grown.
+        seed: the random seed for region sizes.
         until_full: stop when a disk is full.
     """
     return asyncio.run(_simulate(spec, growth, days, seed, until_full))
@@ -176,11 +176,11 @@ async def _simulate(
 
 
 class _Stores:
-    """Modelled stores with the core of the placement driver; implements ``loop.Platform``.
+    """Modeled stores and the core of the placement driver. Implements ``loop.Platform``.
 
     Attributes:
-        present: IDs of the stores that run.
-        data_bytes: without replicas.
+        present: the IDs of the running stores.
+        data_bytes: the size of the data, not counting replication.
     """
 
     def __init__(self, spec: ClusterSpec, seed: int) -> None:
@@ -211,7 +211,7 @@ class _Stores:
         self._regions = {region.id: region}
         self._leaders = {region.id: peers[0].store_id}
         self._weights = {region.id: 1.0}
-        """The share of all data that each region holds."""
+        """The fraction of all data that each region holds."""
 
     def _allocate_ids(self, count: int) -> int:
         self._last_id += count
@@ -225,7 +225,7 @@ class _Stores:
     # -- disks -----------------------------------------------------------------------------------
 
     def _used_bytes(self) -> Counter[int]:
-        """By store."""
+        """Return the bytes in use, by store ID."""
         used: Counter[int] = Counter()
         for region in self._regions.values():
             for peer in region.peers:
@@ -240,7 +240,7 @@ class _Stores:
     # -- time ------------------------------------------------------------------------------------
 
     def run(self, data_bytes: float) -> None:
-        """Simulate one round, in which the data grow or shrink to this size."""
+        """Simulate one round, in which the data grows or shrinks to ``data_bytes``."""
         self.time_s += ROUND_S
         self.data_bytes = data_bytes
         now_ns, used = round(self.time_s * 1e9), self._used_bytes()
@@ -260,7 +260,7 @@ class _Stores:
         self._cluster.regions_to_save.clear()
 
     def _split(self, region_id: int) -> None:
-        """Split a region that is too large; one half will grow faster than the other."""
+        """Split a region if it is too large. One half will grow faster than the other."""
         weight, region = self._weights[region_id], self._regions[region_id]
         if weight * self.data_bytes <= self.disk_size / _REGIONS_PER_DISK:
             return
@@ -344,7 +344,7 @@ class _Stores:
         )
 
     def _cpu_use(self, store_id: int, used: Counter[int]) -> float | None:
-        """The load of a store's processor depends on its data and on the time of day."""
+        """Return a store's CPU utilization, which depends on its data and on the time of day."""
         if not self._spec.cpus:
             return None
         daytime = 1 + 0.3 * math.sin(2 * math.pi * self.time_s / DAY_S)

@@ -1,7 +1,7 @@
-"""Keeps a cluster as it is specified: observe it, take the next step, and repeat.
+"""The control loop, which repeatedly observes a cluster and takes the next step towards its spec.
 
-The loop knows neither how nodes are started nor where they run: a :class:`Platform` does.  A step that
-fails is reported; the next round observes the cluster again, and decides anew.
+A :class:`Platform` hides how and where nodes run. A failed step is reported, and the next round
+starts from a fresh observation.
 """
 
 from __future__ import annotations
@@ -19,36 +19,37 @@ from splitbrain.systems.minitikv.reconcile.spec import ClusterSpec
 from splitbrain.systems.minitikv.reconcile.state import ClusterState, StoreState, Wish
 
 _RETRY_S = 5.0
-"""How long to wait before a failed step is repeated."""
+"""How long to wait before a failed step is retried."""
 _FULL_SOON_S = (86_400.0, 3_600.0)
-"""A disk that will be full within one of these times is reported."""
+"""A warning is reported when a disk is forecast to be full within each of these times."""
 
 
 class Platform(Protocol):
     """Runs the nodes of a cluster."""
 
     async def observe(self) -> ClusterState:
-        """The cluster as it is now."""
+        """Return the current state of the cluster."""
 
     async def carry_out(self, step: Step) -> None:
-        """Begin a step; ``observe`` shows its effect.
+        """Start a step. Its effect appears in later observations.
 
         Raises:
-            CannotError, OSError, ValueError: the reason why the step was not begun.
+            CannotError, OSError, ValueError: the step could not be started.
         """
 
 
 class Reconciler:
-    """The loop.
+    """The control loop for one cluster.
 
     Args:
-        spec: what the cluster should be like; the attribute may be changed at any time.
-        report: called with a line for each step, each failure, and each disk that will soon be full.
+        spec: the desired state. The attribute may be changed at any time.
+        report: called with a message for each step, each failure, and each disk that will soon be
+            full.
         now_s: a monotonic clock, in seconds.
-        wish: what the rules had asked for before a restart: ``state.wish``.
+        wish: the value of ``state.wish`` before a restart.
 
     Attributes:
-        state: the last observed one.
+        state: the most recently observed state.
     """
 
     def __init__(
@@ -89,7 +90,7 @@ class Reconciler:
         except (CannotError, OSError, ValueError) as error:
             attempt = (step.action, step.node)
             if attempt != self._failed_step:
-                self._report(f"{step}; this failed, and is tried again: {error}")
+                self._report(f"{step} (this step failed and will be retried: {error})")
             self._failed_step, self._failed_s = attempt, self._now_s()
             return None
         self._failed_step = None
@@ -102,13 +103,13 @@ class Reconciler:
         return (step.action, step.node) == self._failed_step and self._now_s() < retry_s
 
     async def run(self, sleep: Callable[[float], Awaitable[None]], every_s: float) -> None:
-        """Repeat ``round`` every ``every_s`` seconds, for ever."""
+        """Run a round every ``every_s`` seconds, forever."""
         while True:
             await self.round()
             await sleep(every_s)
 
     def _warn(self, wish: Wish) -> None:
-        """Report once what no step can solve."""
+        """Report each problem that no step can solve, but only once."""
         if wish.unmet and not self._reported_unmet:
             self._report(wish.unmet)
         self._reported_unmet = bool(wish.unmet)
@@ -129,18 +130,18 @@ _CHANGES: dict[str, dict[str, Any]] = {
     "drain-store": {"membership": "gone", "regions": 0},
     "keep-store": {"membership": "up"},
 }
-"""What steps change in the state of their node."""
+"""How each action changes the state of its node."""
 
 
 def rehearse(spec: ClusterSpec, state: ClusterState, steps_max: int = 1000) -> list[Step]:
-    """The steps that would follow if each succeeds and nothing else happens.
+    """Return the steps that would be taken if each one succeeds and nothing else happens.
 
     >>> from splitbrain.systems.minitikv.reconcile.spec import spec_of
     >>> from splitbrain.systems.minitikv.reconcile.state import Spare, StoreState
     >>> three = tuple(StoreState(name=f"n{number}") for number in (1, 2, 3))
     >>> state = ClusterState(stores=three, spares=(Spare(name="n4"),))
     >>> [str(step) for step in rehearse(spec_of({"stores": 4}), state)]
-    ['add store n4: 3 of 4 stores are there']
+    ['add store n4: the cluster has 3 of 4 stores']
     """
     steps: list[Step] = []
     while len(steps) < steps_max and (step := next_step(spec, state)) is not None:
@@ -150,7 +151,7 @@ def rehearse(spec: ClusterSpec, state: ClusterState, steps_max: int = 1000) -> l
 
 
 def state_after(step: Step, state: ClusterState) -> ClusterState:
-    """The state after a step has taken effect, and the data that it moves have arrived."""
+    """Return the state after a step has taken effect and all its data has been moved."""
     replace = msgspec.structs.replace
     if step.action == "add-store":
         spares = tuple(spare for spare in state.spares if spare.name != step.node)

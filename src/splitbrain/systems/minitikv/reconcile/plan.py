@@ -1,8 +1,8 @@
-"""The next safe step from a cluster as it is to the cluster as it should be.
+"""Chooses the next safe step from the observed state of a cluster towards the desired state.
 
-A store is added before another one is given up.  A store that is to be removed is drained first: the
-placement driver moves its replicas, each in a change that keeps a majority.  Only then is its process
-ended.  One store leaves at a time, and only while all regions are complete.
+A replacement store is added before a lost one is given up. A store is drained before it is removed:
+the placement driver moves its replicas, keeping a majority during each change. Only then is its
+process stopped. Only one store leaves at a time, and only while all regions are fully replicated.
 
     >>> from splitbrain.systems.minitikv.reconcile.spec import spec_of
     >>> from splitbrain.systems.minitikv.reconcile.state import ClusterState, Spare, StoreState
@@ -10,9 +10,9 @@ ended.  One store leaves at a time, and only while all regions are complete.
     >>> state = ClusterState(stores=three, spares=(Spare(name="n4"),))
     >>> next_step(spec_of({"stores": 3}), state)
     >>> print(next_step(spec_of({"stores": 4}), state))
-    add store n4: 3 of 4 stores are there
+    add store n4: the cluster has 3 of 4 stores
     >>> status(spec_of({"stores": 4}), ClusterState(stores=three))
-    'no name is left for a new store until all nodes have been started anew'
+    'cannot add a store until all nodes are restarted, because all store names are used'
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from splitbrain.systems.minitikv.reconcile.spec import ClusterSpec
 from splitbrain.systems.minitikv.reconcile.state import ClusterState, DriverState, StoreState
 
 DISK_USE_MAX = 0.8
-"""No store is removed if the disks of the others would then be fuller than this."""
+"""A store is not removed if that would fill the other disks beyond this fraction."""
 
 SETTLED = "as specified"
 
@@ -48,24 +48,24 @@ _VERBS: dict[Action, str] = {
     "drain-store": "drain store",
     "keep-store": "keep store",
     "remove-store": "remove store",
-    "set-cpus": "give more processor time to",
+    "set-cpus": "raise the CPU limit of",
 }
 
 
 class Step(msgspec.Struct, frozen=True, kw_only=True):
-    """One step; it is idempotent.
+    """One idempotent step.
 
     Attributes:
         action:
-            ``restart``: start the ended process of a store or placement driver again, with its data;
-            ``stop-store``: end the process of a silent store, so that it cannot come back;
-            ``add-store``: start an empty store, which joins the cluster;
-            ``drain-store``: have the placement driver move all data off the store;
-            ``keep-store``: cancel that, and keep the store;
-            ``remove-store``: end the process of a store without data, and delete its files;
+            ``restart``: restart an exited store or PD member with its existing data.
+            ``stop-store``: stop an unresponsive store, so that it cannot come back.
+            ``add-store``: start an empty store, which joins the cluster.
+            ``drain-store``: have the placement driver move all data off the store.
+            ``keep-store``: cancel the draining, and keep the store.
+            ``remove-store``: stop a store that holds no data, and delete its files.
             ``set-cpus``: let the store use ``cpus`` cores.
-        node: the store, or the member of the placement driver.
-        site: of a new store.
+        node: the store or the placement driver member.
+        site: the site of a new store.
     """
 
     action: Action
@@ -80,21 +80,21 @@ class Step(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def next_step(spec: ClusterSpec, state: ClusterState) -> Step | None:
-    """The next step; None: the cluster is as specified, or something has to be waited for."""
+    """Return the next step, or None if the cluster matches the spec or must wait."""
     decision = _Decision(spec, state).make()
     return decision if isinstance(decision, Step) else None
 
 
 def status(spec: ClusterSpec, state: ClusterState) -> str:
-    """The next step, or what the cluster waits for; :data:`SETTLED` if there is neither."""
+    """Describe the next step or what the cluster is waiting for, or return :data:`SETTLED`."""
     return str(_Decision(spec, state).make() or SETTLED)
 
 
 class _Decision:
     """Decides on the next step.
 
-    Each method returns a step, or a text that says what has to be waited for.  None and an empty string
-    mean that there is nothing to do.
+    Each method returns either a step, or a message that describes what to wait for. None and the
+    empty string mean that there is nothing to do.
     """
 
     def __init__(self, spec: ClusterSpec, state: ClusterState) -> None:
@@ -115,7 +115,7 @@ class _Decision:
         )
 
     def _is_lost(self, store: StoreState) -> bool:
-        """Whether the store is given up: each of its regions must have a majority without it."""
+        """Whether to give up on the store. Each of its regions must have a majority without it."""
         is_registered = store.membership in ("up", "leaving")
         has_leaders = self._state.reachable and not self._state.leaderless
         has_other_replicas = self._spec.replicas > 1 and has_leaders
@@ -128,7 +128,7 @@ class _Decision:
 
     def make(self) -> Step | str:
         decision = self._restart(overdue=False) or self._remove_store() or self._change_stores()
-        # A node that has failed to start for long must not block the other steps.
+        # A node that keeps failing to start must not block the other steps.
         return (
             decision if isinstance(decision, Step) else self._restart(overdue=True) or decision
         )
@@ -155,7 +155,7 @@ class _Decision:
             is_overdue = node.silent_s >= recovery.replace_after_s
             is_due = node.ended and node.silent_s >= recovery.restart_after_s
             if is_due and is_overdue == overdue and not is_lost:
-                reason = f"its process ended {duration_text(node.silent_s)} ago"
+                reason = f"its process exited {duration_text(node.silent_s)} ago"
                 return Step(action="restart", node=node.name, reason=reason)
         return None
 
@@ -163,10 +163,10 @@ class _Decision:
         for store in self._state.stores:
             if store.membership == "gone":
                 return Step(
-                    action="remove-store", node=store.name, reason="it holds no data any more"
+                    action="remove-store", node=store.name, reason="it no longer holds any data"
                 )
             if store.membership == "joining" and store in self._lost_stores:
-                reason = f"it has not joined for {duration_text(store.silent_s)}"
+                reason = f"it has not joined after {duration_text(store.silent_s)}"
                 return Step(action="remove-store", node=store.name, reason=reason)
         return None
 
@@ -175,7 +175,7 @@ class _Decision:
     def _add_store(self) -> Step | str:
         reason = (
             self._wish_reason
-            or f"{len(self._active_stores)} of {self._target_count} stores are there"
+            or f"the cluster has {len(self._active_stores)} of {self._target_count} stores"
         )
         if self._lost_stores:
             verb = "is" if len(self._lost_stores) == 1 else "are"
@@ -192,7 +192,10 @@ class _Decision:
         counts = Counter(store.site for store in self._active_stores)
         spares = sorted(self._state.spares, key=lambda spare: counts[spare.site])
         if not spares:
-            return "no name is left for a new store until all nodes have been started anew"
+            return (
+                "cannot add a store until all nodes are restarted, because all store names "
+                "are used"
+            )
         return Step(action="add-store", node=spares[0].name, site=spares[0].site, reason=reason)
 
     # -- fewer stores ----------------------------------------------------------------------------
@@ -202,19 +205,19 @@ class _Decision:
         for store in self._lost_stores:
             if store.membership == "up":
                 if len(self._serving_stores) < self._spec.replicas:
-                    return f"waiting for {self._spec.replicas} stores that serve"
+                    return f"waiting until {self._spec.replicas} stores are serving"
                 return Step(
                     action="drain-store", node=store.name, reason=self._silence_reason(store)
                 )
         return ""
 
     def _silence_reason(self, store: StoreState) -> str:
-        return f"it has been silent for {duration_text(store.silent_s)}, and is replaced"
+        return f"it has not responded for {duration_text(store.silent_s)} and is being replaced"
 
     def _drain_surplus_store(self) -> Step | str:
         leaving_stores = [s for s in self._state.stores if s.membership == "leaving"]
         if leaving_stores:
-            return f"waiting until the data of {_names(leaving_stores)} are on other stores"
+            return f"waiting for the data of {_names(leaving_stores)} to move to other stores"
         if len(self._serving_stores) < len(self._active_stores):
             silent_stores = [s for s in self._active_stores if s not in self._serving_stores]
             has_sole_replica = self._spec.replicas == 1 and any(
@@ -235,11 +238,12 @@ class _Decision:
         size_bytes = sum(s.disk_size for s in self._active_stores if s != store)
         if size_bytes and used_bytes > DISK_USE_MAX * size_bytes:
             return (
-                f"{store.name} stays: without it the disks of the others would be "
-                f"{used_bytes / size_bytes:.0%} full"
+                f"keeping {store.name}, because the other disks would be "
+                f"{used_bytes / size_bytes:.0%} full without it"
             )
         reason = (
-            f"{len(self._active_stores)} stores are there, and {self._target_count} are wanted"
+            f"the cluster has {len(self._active_stores)} stores, but needs only "
+            f"{self._target_count}"
         )
         return Step(action="drain-store", node=store.name, reason=reason)
 

@@ -1,12 +1,13 @@
-"""What the load asks for, by the rules of a specification.
+"""Evaluates the scaling rules of a specification against the observed load.
 
-A rule adds one store at a time.  While data still move to the last one, another is added only if the
-load would be too high even when spread evenly.  A store that was added for load is removed again when
-the others would stay well below every limit without it.  What a rule has done is not undone before the
-specification's ``cooldown`` is over.
+A rule adds one store at a time. While data is still moving to the newest store, another is added
+only if the load would be too high even when spread evenly. A store that was added for load is
+removed when the others would stay well below every limit without it. A rule's change is not undone
+until the specification's ``cooldown`` has passed.
 
-The time when disks will be full is forecast by a straight line through the size of all data.  The data
-of one store would not do: they also change when the placement driver moves replicas.
+The time until disks are full is forecast by linear regression over the total size of the data. The
+size of a single store is unsuitable, because it also changes when the placement driver moves
+replicas.
 """
 
 from __future__ import annotations
@@ -19,21 +20,21 @@ from splitbrain.systems.minitikv.reconcile.spec import ClusterSpec, Rule
 from splitbrain.systems.minitikv.reconcile.state import ClusterState, StoreState, Wish
 
 SCALE_IN_LOAD = 0.7
-"""A store is removed if the others then stay below this share of each limit."""
+"""A store is removed if the others would stay below this fraction of each limit."""
 CPU_FACTOR = 1.5
-"""By how much a rule multiplies the processor time of a store."""
+"""The factor by which a rule raises a store's CPU limit."""
 _SAMPLE_S = 300.0
 _SAMPLES = 72
-"""Six hours of disk use, from which a forecast follows..."""
+"""The forecast uses up to six hours of samples."""
 _SAMPLES_MIN = 6
-"""... once there are half an hour of them."""
+"""The forecast requires at least half an hour of samples."""
 
 
 class Elasticity:
-    """Evaluates the rules; remembers since when each limit is exceeded, and what was asked for.
+    """Evaluates the rules, and tracks how long each limit has been exceeded and what was requested.
 
     Args:
-        wish: what the rules had asked for before a restart.
+        wish: what the rules had requested before a restart.
     """
 
     def __init__(self, wish: Wish = Wish()) -> None:  # noqa: B008 - frozen
@@ -48,7 +49,7 @@ class Elasticity:
         self._resumed = wish.stores > 0
 
     def evaluate(self, spec: ClusterSpec, state: ClusterState, now_s: float) -> Wish:
-        """What the rules ask for now; to be called whenever the cluster has been observed."""
+        """Return what the rules currently request. Call this after every observation."""
         active_stores = [s for s in state.stores if s.membership in ("joining", "up")]
         if self._resumed:  # the time of the last change is unknown
             self._resumed, self._store_added_s = False, now_s
@@ -74,7 +75,7 @@ class Elasticity:
     def _overloaded_stores(
         self, rule: Rule, stores: Iterable[StoreState], now_s: float
     ) -> list[StoreState]:
-        """The stores that have been above the rule's limit for long enough, the highest load first."""
+        """Return the stores that have exceeded the rule's limit long enough, highest load first."""
         overloaded: list[tuple[float, StoreState]] = []
         for store in stores:
             value = metric(rule, store)
@@ -104,7 +105,7 @@ class Elasticity:
             )
             return
         if len(active_stores) < store_count:
-            return  # the last one that was asked for has not been started yet
+            return  # the previously requested store has not started yet
         if now_s - self._store_removed_s < spec.cooldown_s:
             return
         is_high_on_average = fmean(metric(rule, s) or 0.0 for s in active_stores) > rule.above
@@ -116,14 +117,14 @@ class Elasticity:
 
     def _add_cpu(self, rule: Rule, store: StoreState, now_s: float) -> None:
         if store.cpus:
-            reason = f"{_usage_text(rule, store)}, for {rule.lasting or 'a moment'}"
+            reason = f"{_usage_text(rule, store)}, for {rule.lasting or 'one sample'}"
             self._cpus[store.name] = (store.cpus * CPU_FACTOR, reason)
             self._exceeded_since_s[rule, store.name] = now_s  # give the new limit time to help
 
     def _remove_store(
         self, spec: ClusterSpec, active_stores: list[StoreState], now_s: float
     ) -> None:
-        """Ask for one store less if that is enough for a while."""
+        """Request one store fewer if the cooldown has passed and the rest can carry the load."""
         last_change_s = max(self._store_added_s, self._store_removed_s)
         if self._stores <= spec.stores or len(active_stores) != self._stores:
             return
@@ -154,7 +155,7 @@ class Elasticity:
 
 
 def growth_per_s(samples: Iterable[tuple[float, float]]) -> float:
-    """Growth of the data per second, as a share of their last size; 0 while there are few samples.
+    """Return the growth per second as a fraction of the latest size, or 0 with too few samples.
 
     >>> growth_per_s([(600.0 * n, 100.0 + 10 * n) for n in range(11)])
     8.333333333333333e-05
@@ -167,7 +168,7 @@ def growth_per_s(samples: Iterable[tuple[float, float]]) -> float:
 
 
 def metric(rule: Rule, store: StoreState) -> float | None:
-    """The store's value of the rule's metric; None: unknown."""
+    """Return the store's value for the rule's metric, or None if it is unknown."""
     if rule.metric == "regions":
         return store.regions
     return store.disk if rule.metric == "disk" else store.cpu
@@ -177,7 +178,7 @@ def _usage_text(rule: Rule, store: StoreState) -> str:
     value = _value_text(rule, metric(rule, store) or 0.0)
     if rule.metric == "regions":
         return f"{store.name} has {value} regions"
-    return f"the {'disk' if rule.metric == 'disk' else 'processor'} of {store.name} is {value} used"
+    return f"{'disk' if rule.metric == 'disk' else 'CPU'} usage on {store.name} is {value}"
 
 
 def _value_text(rule: Rule, value: float) -> str:

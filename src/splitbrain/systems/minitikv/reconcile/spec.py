@@ -1,24 +1,24 @@
-"""What a cluster should be like: ``cluster.toml``.
+"""The desired state of a cluster, as declared in ``cluster.toml``.
 
-    stores = 3                  # at least so many
-    max_stores = 8              # rules may add stores up to this number; default: as ``stores``
-    replicas = 3                # of each region
+    stores = 3                  # the minimum number of stores
+    max_stores = 8              # rules may add stores up to this number (default: ``stores``)
+    replicas = 3                # replicas per region
     placement_drivers = 3
-    sites = ["north", "south"]  # stores are spread over them, and so are replicas
-    disk = "20G"                # of each store, for the rules
-    keep_versions = "10m"       # older versions are deleted; default: all are kept
+    sites = ["north", "south"]  # stores and replicas are spread over these sites
+    disk = "20G"                # the disk size of each store, used by the rules
+    keep_versions = "10m"       # delete older versions (default: keep all)
 
     [recovery]
-    restart_after = "2s"        # a store whose process has ended
-    replace_after = "1m"        # replace a store that has been silent for this time
+    restart_after = "2s"        # restart a store this long after its process exits
+    replace_after = "1m"        # replace a store that is unresponsive for this long
 
-    [[rules]]                   # instead of the default rules; rules = [] for none
-    metric = "disk"             # the share in use; or regions, or cpu
+    [[rules]]                   # replaces the default rules; rules = [] disables them
+    metric = "disk"             # disk, cpu or regions
     above = 0.8
     every = "5m"
     action = "add-store"        # or add-cpu
 
-The same struct is the ``spec`` of other formats, such as a Kubernetes resource:
+Other formats, such as the ``spec`` of a Kubernetes resource, use the same struct:
 
     >>> spec = spec_of({"stores": 5, "max_stores": 8})
     >>> spec.stores, spec.store_limit, spec.recovery.replace_after_s
@@ -27,7 +27,7 @@ The same struct is the ``spec`` of other formats, such as a Kubernetes resource:
     ...     spec_of({"stores": 2})
     ... except InvalidSpec as error:
     ...     print(error)
-    replicas: 3 replicas need 3 stores or more, and stores is 2
+    replicas: 3 replicas require at least 3 stores, but stores is 2
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ SITE = re.compile(r"[A-Za-z0-9]([A-Za-z0-9._-]{0,61}[A-Za-z0-9])?")
 
 
 class InvalidSpec(RequestError):
-    """A specification that cannot be met; ``path`` leads to the key that is to be changed."""
+    """The specification is invalid. ``path`` locates the key that must be changed."""
 
     def __init__(self, path: TomlPath, problem: str) -> None:
         super().__init__(f"{_path_text(path)}: {problem}" if path else problem)
@@ -72,11 +72,11 @@ class _Table(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tr
 
 
 class Recovery(_Table, frozen=True, kw_only=True):
-    """How soon lost stores are back.
+    """How quickly failed stores are restarted or replaced.
 
     Attributes:
-        restart_after: a store whose process has ended is started again with its data.
-        replace_after: a store that has been silent for this time is replaced by another one.
+        restart_after: how long to wait before an exited store is restarted with its data.
+        replace_after: how long a store may be unresponsive before it is replaced.
     """
 
     restart_after: str = "2s"
@@ -92,14 +92,16 @@ class Recovery(_Table, frozen=True, kw_only=True):
 
 
 class Rule(_Table, frozen=True, kw_only=True):
-    """What to do when one store has too much to do.
+    """A scaling rule that reacts to an overloaded store.
 
     Attributes:
-        metric: ``regions`` on the store; the share of its ``disk`` or ``cpu`` that is in use.
-        above: the rule applies while the metric is larger.
-        every: how often it is looked at; empty: each time the cluster is.
-        lasting: for how long it has to be above; empty: once is enough.
-        action: ``add-store``, or ``add-cpu``: give this store more processor time.
+        metric: the number of ``regions`` on the store, or the used fraction of its ``disk`` or
+            ``cpu``.
+        above: the rule applies while the metric exceeds this value.
+        every: how often the rule is evaluated. If empty, it is evaluated at every observation.
+        lasting: how long the metric must stay above the limit. If empty, one sample is enough.
+        action: ``add-store`` adds a store, and ``add-cpu`` raises the CPU limit of the overloaded
+            store.
     """
 
     metric: Literal["regions", "disk", "cpu"]
@@ -122,24 +124,26 @@ RULES = (
     Rule(metric="disk", above=0.8, every="5m"),
     Rule(metric="cpu", above=0.75, lasting="10m", action="add-cpu"),
 )
-"""The rules of a specification that has none of its own."""
+"""The default rules."""
 
 
 class ClusterSpec(_Table, frozen=True, kw_only=True):
-    """A cluster as it should be.
+    """The desired state of a cluster.
 
     Attributes:
-        stores: how many there are at least.
-        max_stores: how many there may be; 0: as ``stores``, so that rules add none.
-        replicas: of each region; odd, for an even number survives no more failures.
-        placement_drivers: members of the placement driver, 1 or 3.
-        sites: stores are spread over them evenly, and the replicas of a region, too.
-        keep_versions: how long old versions of keys are kept; empty: for ever.
-        disk: size of each store's, such as ``20G``; empty: rules know none.
-        cpus: processor time of each store at first, in cores; 0: unlimited.
-        max_cpus: what rules may give to a store; 0: as ``cpus``.
-        cooldown: no step that rules have caused is undone so soon.
-        rules: what to do about load; by default the three in ``RULES``.
+        stores: the minimum number of stores.
+        max_stores: the maximum number of stores. 0 means the same as ``stores``, so that rules add
+            none.
+        replicas: the number of replicas per region. It must be odd, because an even number
+            tolerates no additional failure.
+        placement_drivers: the number of placement driver members, 1 or 3.
+        sites: the sites over which the stores, and the replicas of each region, are spread evenly.
+        keep_versions: how long old versions of keys are kept. If empty, they are kept forever.
+        disk: the disk size of each store, such as ``20G``. If empty, disk rules do not apply.
+        cpus: the initial CPU limit of each store, in cores. 0 means no limit.
+        max_cpus: the highest CPU limit that rules may set. 0 means the same as ``cpus``.
+        cooldown: the minimum time before a change made by a rule is undone.
+        rules: the scaling rules. By default, there is one each for regions, disk and CPU.
     """
 
     stores: Count = 3
@@ -157,22 +161,22 @@ class ClusterSpec(_Table, frozen=True, kw_only=True):
 
     @property
     def store_limit(self) -> int:
-        """How many stores rules may bring the cluster to."""
+        """The maximum number of stores, including those that rules add."""
         return max(self.stores, self.max_stores)
 
     @property
     def cpu_limit(self) -> float:
-        """How many cores rules may give to a store."""
+        """The highest CPU limit that rules may set for a store, in cores."""
         return max(self.cpus, self.max_cpus)
 
     @property
     def keep_versions_s(self) -> float:
-        """0: for ever."""
+        """``keep_versions`` in seconds, or 0 to keep all versions."""
         return duration_s(self.keep_versions) if self.keep_versions else 0.0
 
     @property
     def disk_bytes(self) -> int:
-        """0: unknown."""
+        """``disk`` in bytes, or 0 if it is unknown."""
         return size_bytes(self.disk) if self.disk else 0
 
     @property
@@ -192,10 +196,11 @@ def spec_of(raw: Mapping[str, Any]) -> ClusterSpec: ...
 @overload
 def spec_of(raw: Mapping[str, Any], kind: type[_Spec]) -> _Spec: ...
 def spec_of(raw: Mapping[str, Any], kind: type[ClusterSpec] = ClusterSpec) -> ClusterSpec:
-    """The specification from plain values; ``kind`` may be a subclass with more keys.
+    """Build a specification from plain values. ``kind`` may be a subclass with more keys.
 
     Raises:
-        InvalidSpec: a key is unknown, a value is not of its kind, or no cluster can be like that.
+        InvalidSpec: a key is unknown, a value has the wrong type, or the values contradict each
+            other.
     """
     _check_keys(raw, kind)
     try:
@@ -209,10 +214,10 @@ def spec_of(raw: Mapping[str, Any], kind: type[ClusterSpec] = ClusterSpec) -> Cl
 
 
 def read_spec(path: Path) -> ClusterSpec:
-    """The specification in a file.
+    """Read a specification from a file.
 
     Raises:
-        MalformedFile: the file and its line, and what is wrong there.
+        MalformedFile: the file is invalid. The error gives the line and the problem.
     """
     text = read_text(path)
     try:
@@ -223,7 +228,7 @@ def read_spec(path: Path) -> ClusterSpec:
         )
         message, line = (match[1], match[2]) if match else (str(error), None)
         last_line = max(1, text.count("\n"))
-        raise MalformedFile(path, int(line or last_line), f"not TOML: {message}") from error
+        raise MalformedFile(path, int(line or last_line), f"invalid TOML: {message}") from error
     try:
         return spec_of(raw)
     except InvalidSpec as error:
@@ -231,41 +236,50 @@ def read_spec(path: Path) -> ClusterSpec:
 
 
 def check_change(old: ClusterSpec, new: ClusterSpec) -> None:
-    """Refuse a change that a cluster with data cannot make.
+    """Reject changes to the fields that are fixed once a cluster exists.
 
     Raises:
-        InvalidSpec: one of :data:`FIXED` differs.
+        InvalidSpec: a field in :data:`FIXED` has changed.
     """
     for name in FIXED:
         old_value, new_value = getattr(old, name), getattr(new, name)
         if old_value != new_value:
             raise InvalidSpec(
                 (name,),
-                f"the cluster was made with {_value_text(old_value)}, which cannot change to "
-                f"{_value_text(new_value)}; restore it, or make a new cluster",
+                f"cannot change from {_value_text(old_value)} to {_value_text(new_value)} "
+                "after the cluster was created. Restore the old value, or create a new "
+                "cluster.",
             )
 
 
 def _problems(spec: ClusterSpec) -> Iterator[tuple[TomlPath, str]]:
-    """Contradictions in the specification; the first one is reported."""
+    """Yield the contradictions in a specification. Only the first one is reported."""
     stores, replicas = spec.stores, spec.replicas
     if replicas > stores:
-        problem = f"{replicas} replicas need {replicas} stores or more, and stores is {stores}"
+        problem = (
+            f"{replicas} replicas require at least {replicas} stores, but stores is {stores}"
+        )
         yield ("replicas",), problem
     if replicas % 2 == 0:
-        problem = f"{replicas} survive no more failures than {replicas - 1}; give an odd number"
+        problem = (
+            f"expected an odd number, because {replicas} replicas tolerate no more failures "
+            f"than {replicas - 1}"
+        )
         yield ("replicas",), problem
     if 0 < spec.max_stores < stores:
         yield ("max_stores",), f"{spec.max_stores} is less than stores, which is {stores}"
     if 0 < spec.max_cpus < spec.cpus:
         yield ("max_cpus",), f"{spec.max_cpus:g} is less than cpus, which is {spec.cpus:g}"
     if spec.max_cpus and not spec.cpus:
-        yield ("max_cpus",), "without cpus stores have no limit that could be raised"
+        yield (
+            ("max_cpus",),
+            "requires cpus, because stores otherwise have no CPU limit to raise",
+        )
     yield from _site_problems(spec)
     yield from _duration_problems(spec)
     for index, rule in enumerate(spec.rules):
         if rule.metric != "regions" and rule.above >= 1:
-            problem = f"{rule.above:g} is never exceeded by a share; write 80 % as 0.8"
+            problem = f"expected a fraction below 1, got {rule.above:g}. Write 80% as 0.8."
             yield ("rules", index, "above"), problem
 
 
@@ -292,7 +306,7 @@ def _duration_problems(spec: ClusterSpec) -> Iterator[tuple[TomlPath, str]]:
             yield path, str(error)
     limit_s = TxnOptions().limit_s
     if 0 < spec.keep_versions_s <= limit_s:
-        problem = f"a transaction may last {limit_s:g} s, and needs its versions; give more"
+        problem = f"must be longer than {limit_s:g} s, the maximum duration of a transaction"
         yield ("keep_versions",), problem
     recovery = spec.recovery
     if recovery.replace_after_s <= recovery.restart_after_s:
@@ -305,16 +319,21 @@ def _site_problems(spec: ClusterSpec) -> Iterator[tuple[TomlPath, str]]:
         if not SITE.fullmatch(site):
             yield (
                 ("sites",),
-                f"{site!r} is no name; take letters, digits and - . _ between them",
+                f"invalid site name {site!r}: use letters and digits, with - . or _ only "
+                "between them",
             )
     if len(set(spec.sites)) < len(spec.sites):
-        yield ("sites",), "a name is there twice"
+        yield ("sites",), "the list contains a duplicate name"
     if len(spec.sites) > spec.stores:
-        yield ("sites",), f"{spec.stores} stores cannot be at {len(spec.sites)} sites"
+        yield (
+            ("sites",),
+            f"{len(spec.sites)} sites require at least {len(spec.sites)} stores, but stores "
+            f"is {spec.stores}",
+        )
 
 
 def _check_keys(raw: Mapping[str, Any], spec_kind: type[ClusterSpec]) -> None:
-    """Refuse unknown keys, with the nearest one."""
+    """Reject unknown keys, and suggest the closest valid one."""
     rules = raw.get("rules")
     tables: list[tuple[TomlPath, Any, type[_Table]]] = [
         ((), raw, spec_kind),
@@ -330,13 +349,15 @@ def _check_keys(raw: Mapping[str, Any], spec_kind: type[ClusterSpec]) -> None:
             if key not in fields:
                 matches = difflib.get_close_matches(key, fields, n=1)
                 hint = (
-                    f"did you mean {matches[0]}?" if matches else f"known: {', '.join(fields)}"
+                    f"did you mean {matches[0]}?"
+                    if matches
+                    else f"valid keys: {', '.join(fields)}"
                 )
-                raise InvalidSpec((*path, key), f"there is no such key; {hint}")
+                raise InvalidSpec((*path, key), f"unknown key; {hint}")
 
 
 def _parse_path(location: str) -> TomlPath:
-    """The path that msgspec writes at the end of an error.
+    """Parse the path that msgspec appends to an error message.
 
     >>> _parse_path(".rules[1].above")
     ('rules', 1, 'above')
@@ -346,7 +367,7 @@ def _parse_path(location: str) -> TomlPath:
 
 
 def _path_text(path: TomlPath) -> str:
-    """The path for people: tables of an array are numbered from 1.
+    """Format a path for display. The tables of an array are numbered from 1.
 
     >>> _path_text(("rules", 1, "above"))
     'rules 2, above'
@@ -367,22 +388,22 @@ def _value_text(value: Any) -> str:
 # -- the nodes: names, sites and configurations ------------------------------------------------
 
 SITE_LABEL = "zone"
-"""The label by which the placement driver knows a store's site."""
+"""The label that identifies a store's site to the placement driver."""
 _REPLACEMENTS = 100
-"""How many stores can be replaced before nodes have to restart to learn more names."""
+"""How many stores can be replaced before the nodes must restart to get more store names."""
 _SPLIT_BYTES = 8 << 20
 
 
 def member_names(spec: ClusterSpec) -> tuple[str, ...]:
-    """Nodes that have a member of the placement driver."""
+    """Return the names of the placement driver members."""
     return tuple(f"pd{number}" for number in range(1, spec.placement_drivers + 1))
 
 
 def store_names(spec: ClusterSpec, last: int) -> tuple[str, ...]:
-    """Names of all stores, including later ones; ``last`` is the highest number so far.
+    """Return the names of all current and future stores. ``last`` is the highest number used so far.
 
-    The placement driver never takes back a store that it has emptied, so a new store has a new name.
-    When a node starts, it gets the names of all stores that may be added later.
+    The placement driver never readmits a store that it has drained, so every new store needs a new
+    name. A node is configured at startup with the names of all stores that may be added later.
 
     >>> store_names(ClusterSpec(stores=3), 3)[-1], store_names(ClusterSpec(stores=3), 9)[-1]
     ('n106', 'n112')
@@ -392,22 +413,22 @@ def store_names(spec: ClusterSpec, last: int) -> tuple[str, ...]:
 
 
 def store_number(store: str) -> int:
-    """The store's ID in the placement driver."""
+    """Return the store's ID in the placement driver."""
     return int(store.removeprefix("n"))
 
 
 def site_of(spec: ClusterSpec, store: str) -> str:
-    """The store's site: stores are assigned round-robin; empty if the cluster has no sites."""
+    """Return the store's site, assigned round-robin, or "" if the cluster has no sites."""
     return spec.sites[(store_number(store) - 1) % len(spec.sites)] if spec.sites else ""
 
 
 def spares(spec: ClusterSpec, names: Sequence[str]) -> tuple[Spare, ...]:
-    """Stores that can be added, each with its site."""
+    """Return the stores that can be added, each with its site."""
     return tuple(Spare(name=name, site=site_of(spec, name)) for name in names)
 
 
 def member_config(spec: ClusterSpec, node: str, scale: float) -> PdConfig:
-    """``scale`` multiplies all timeouts of the protocol."""
+    """Return the configuration of a PD member. ``scale`` multiplies all protocol timeouts."""
     return PdConfig(
         node=node,
         nodes=member_names(spec),
@@ -422,7 +443,7 @@ def member_config(spec: ClusterSpec, node: str, scale: float) -> PdConfig:
 def store_config(
     spec: ClusterSpec, node: str, scale: float, stores: tuple[str, ...], mode: str = "txn"
 ) -> StoreConfig:
-    """``stores``: the names that the node knows; ``mode``: ``txn`` or ``raw``."""
+    """Return the configuration of a store, given all store names. ``mode`` is ``txn`` or ``raw``."""
     sites = {name: site_of(spec, name) for name in stores} if spec.sites else {}
     return StoreConfig(
         node=node,

@@ -1,4 +1,4 @@
-"""What is observed of a cluster, wherever it runs."""
+"""The observed state of a cluster, independent of the platform that runs it."""
 
 from __future__ import annotations
 
@@ -8,18 +8,18 @@ import msgspec
 
 
 class StoreState(msgspec.Struct, frozen=True, kw_only=True):
-    """One store.
+    """The observed state of one store.
 
     Attributes:
-        membership: ``joining``: started, and not yet known to the placement driver; ``up``;
-            ``leaving``: its data are moved to others; ``gone``: it holds no data any more.
-        ended: its process has ended, and the next step may restart it; never set where something
-            else restarts processes.
-        silent_s: for how long it has not answered; 0: it has just answered.
-        regions: how many have a replica on it.
-        disk_used: bytes; unknown if ``disk_size`` is 0.
-        cpu: the share of its processor time that is in use; None: unknown.
-        cpus: cores that it may use; 0: all.
+        membership: ``joining`` (started, but not yet registered with the placement driver), ``up``,
+            ``leaving`` (being drained) or ``gone`` (holds no more data).
+        ended: the process has exited, and the next step may restart it. Never set on platforms
+            where something else restarts processes.
+        silent_s: how long the store has been unresponsive, or 0 if it has just responded.
+        regions: the number of regions that have a replica on the store.
+        disk_used: the bytes in use. Meaningless if ``disk_size`` is 0.
+        cpu: the used fraction of its CPU limit, or None if unknown.
+        cpus: its CPU limit in cores (0: no limit).
     """
 
     name: str
@@ -35,12 +35,12 @@ class StoreState(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def disk(self) -> float | None:
-        """The share of its disk that is in use."""
+        """The used fraction of the store's disk."""
         return self.disk_used / self.disk_size if self.disk_size else None
 
 
 class DriverState(msgspec.Struct, frozen=True, kw_only=True):
-    """One member of the placement driver in a process of its own; see ``StoreState``."""
+    """A placement driver member that has its own process. The fields are as in ``StoreState``."""
 
     name: str
     ended: bool = False
@@ -48,20 +48,20 @@ class DriverState(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Spare(msgspec.Struct, frozen=True, kw_only=True):
-    """A name that a new store may take, and the site where it would be."""
+    """A name that is available for a new store, and the site that the store would have."""
 
     name: str
     site: str = ""
 
 
 class Wish(msgspec.Struct, frozen=True, kw_only=True):
-    """What the rules ask for; see ``rules``.
+    """What the scaling rules request. See ``rules``.
 
     Attributes:
-        stores: how many; 0: no more than the specification.
-        cpus: by store, the cores that it should have, and why.
-        unmet: which rules ask for more stores than there may be; empty: none.
-        full_s: by store, the seconds until its disk will be full.
+        stores: the requested number of stores, or 0 if the specification's number is enough.
+        cpus: the requested CPU limit and the reason for it, by store.
+        unmet: a description of the rules that need more stores than are allowed, or "".
+        full_s: the seconds until the disk will be full, by store.
     """
 
     stores: int = 0
@@ -72,17 +72,19 @@ class Wish(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ClusterState(msgspec.Struct, frozen=True, kw_only=True):
-    """The cluster at one moment.
+    """The observed state of the cluster at one point in time.
 
     Attributes:
-        stores: all that have data or a process.
-        drivers: members of the placement driver, if they can be restarted.
-        spares: names for new stores, in the order in which they are taken.
-        reachable: the placement driver answers; if not, memberships are those that it last reported.
-        incomplete: regions that lack a replica, or have one on a store that does not answer.
-        leaderless: regions of which no majority answers, or of which that is unknown.
-        moving: replicas that are being moved from one store to another.
-        wish: what the rules ask for.
+        stores: all stores that have data or a process.
+        drivers: the placement driver members, if they can be restarted.
+        spares: the names for new stores, in the order in which they are used.
+        reachable: whether the placement driver responds. If not, the memberships are those that it
+            last reported.
+        incomplete: the number of regions that are missing a replica, or have one on an unresponsive
+            store.
+        leaderless: the number of regions that are not known to have a responsive majority.
+        moving: the number of replicas that are moving between stores.
+        wish: what the scaling rules request.
     """
 
     stores: tuple[StoreState, ...] = ()

@@ -1,7 +1,8 @@
-"""minitikv on a testbed, as a platform for the loop: simulated, local and container nodes alike.
+"""A ``Platform`` for minitikv on a testbed, whether its nodes are simulated, local or containers.
 
-The name of a store is used once: the placement driver never takes back a store that it has emptied.
-So a testbed has more nodes than the cluster has stores; those that were never started are spares.
+Each store name is used only once, because the placement driver never readmits a drained store. The
+testbed therefore has more nodes than the cluster has stores. Nodes that were never started are
+spares.
 """
 
 from __future__ import annotations
@@ -22,22 +23,22 @@ from splitbrain.systems.minitikv.reconcile.state import (
 
 _STATUS_TIMEOUT_S = 0.5
 _GRACE_S = 1.5
-"""A busy store may leave a status request unanswered."""
+"""A busy store may miss a status request, so shorter silences are ignored."""
 _MEMBERSHIPS = {"up": "up", "offline": "leaving", "tombstone": "gone"}
 
 Measure = Callable[[str], Mapping[str, Any]]
-"""Measures a store's disk and processor: returns these fields of its ``StoreState``."""
+"""Measures a store's disk and CPU usage, and returns those fields of its ``StoreState``."""
 
 
 class TestbedPlatform:
     """Implements ``loop.Platform``.
 
     Args:
-        testbed: its nodes include the spares.
-        stores: names of all stores, including later ones, in the order of their IDs.
-        owns_processes: False: others restart ended processes, and end those of removed stores.
-        removed: stores that were removed earlier.
-        forget: called when a store has been removed.
+        testbed: the nodes, including the spares.
+        stores: the names of all current and future stores, in the order of their IDs.
+        owns_processes: False if something else restarts exited processes and stops removed stores.
+        removed: the stores that were removed earlier.
+        forget: called after a store has been removed.
     """
 
     __test__ = False
@@ -117,7 +118,7 @@ class TestbedPlatform:
         )
 
     def _cluster(self, statuses: Mapping[str, Mapping[str, Any]]) -> Mapping[str, Any]:
-        """What the leader of the placement driver reports; empty if there is no leader."""
+        """Return the report of the placement driver's leader, which is empty if there is no leader."""
         members = {name: status.get("member", {}) for name, status in statuses.items()}
         leaders = [
             (member["term"], name) for name, member in members.items() if member.get("cluster")
@@ -164,7 +165,7 @@ class TestbedPlatform:
 
 
 async def node_status(node: Node) -> Mapping[str, Any]:
-    """The status that the node reports; empty if it does not answer."""
+    """Return the node's status, which is empty if it does not respond."""
     if node.state().status != "running":
         return {}
     try:

@@ -1,15 +1,15 @@
-"""``splitbrain up``: a minitikv of local processes for the user's own client, until a signal ends it.
+"""``splitbrain up``: runs a local minitikv for the user's own clients until it receives a signal.
 
-Stores n1, n2, ... and members of the placement driver pd1, pd2, ... have a process each; or members
-share the processes of the first stores.  There are no faults and no history, so nodes connect
-directly.  As in a run, a journal lists what was started: if the tool is killed, ``splitbrain heal``
-ends the remaining processes.
+The stores n1, n2, ... and the placement driver members pd1, pd2, ... each have their own process,
+unless the members share the processes of the first stores. There are no faults and no history, so
+nodes connect directly. As in a test run, a journal records what was started, so that ``splitbrain
+heal`` can stop the remaining processes if the command is killed.
 
-By default all files are in a temporary directory.  In a directory that the user names, data are kept,
-and the next ``up`` there continues with them::
+By default, all files are in a temporary directory. If the user names a directory, the data is kept,
+and the next ``up`` in that directory reuses it::
 
-    DIR/up.json          mode, stores and members, which must be the same the next time
-    DIR/lock             locked while an up uses the directory
+    DIR/up.json          the mode, stores and members, which must match the next time
+    DIR/lock             locked while the directory is in use
     DIR/data  DIR/logs   see ``substrates.real.testbed``
 """
 
@@ -55,7 +55,7 @@ _STATUS_S = 0.5
 
 
 class Shape(msgspec.Struct, frozen=True, kw_only=True):
-    """The settings that data on disk belong to: see ``up.json``."""
+    """The layout of a fixed cluster. It is saved in ``up.json``, because the data depends on it."""
 
     mode: str = "txn"
     stores: int = 3
@@ -68,21 +68,22 @@ class Shape(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def members(self) -> tuple[str, ...]:
-        """Names of the nodes that have a member of the placement driver."""
+        """The names of the nodes that run a placement driver member."""
         if self.pd == "beside":
             return self.names[: self.pds]
         return tuple(f"pd{number + 1}" for number in range(self.pds))
 
     @property
     def nodes(self) -> tuple[str, ...]:
-        """Names of all nodes, the stores first."""
+        """The names of all nodes, starting with the stores."""
         return tuple(dict.fromkeys((*self.names, *self.members)))
 
     def check(self) -> None:
         if self.pd == "beside" and self.pds > self.stores:
             raise RequestError(
-                f"--pds {self.pds} needs at least as many --stores, for a member lives in a store's "
-                f"process; got {self.stores}; or give --pd apart"
+                f"--pds {self.pds} requires at least {self.pds} --stores, got {self.stores}, "
+                "because each placement driver member runs in a store's process. Add "
+                "stores, or use --pd apart."
             )
 
     def plan(self, node: str) -> NodePlan:
@@ -103,12 +104,13 @@ class Shape(msgspec.Struct, frozen=True, kw_only=True):
         return NodePlan(store, member, stores)
 
     def claim(self, directory: Path) -> None:
-        """Claim the directory for this cluster, or refuse it if it holds another one."""
+        """Claim the directory for this cluster. Raise RequestError if it holds a different one."""
         path = directory / "up.json"
         if not path.exists():
             if (directory / "data").exists():
                 raise RequestError(
-                    f"{directory} holds data of something else; choose another --dir"
+                    f"{directory} contains data that does not belong to splitbrain up. "
+                    "Choose another --dir."
                 )
             path.write_bytes(msgspec.json.encode(self) + b"\n")
             return
@@ -116,28 +118,29 @@ class Shape(msgspec.Struct, frozen=True, kw_only=True):
             stored = decode_record(path.read_bytes(), Shape)
         except msgspec.MsgspecError as error:
             raise RequestError(
-                f"{path}: {error}; remove that directory, or choose another"
+                f"cannot read {path}: {error}. Remove the directory, or choose another --dir."
             ) from error
         if stored != self:
             raise RequestError(
-                f"{directory} holds a cluster of --mode {stored.mode} --stores {stored.stores} "
-                f"--pds {stored.pds} --pd {stored.pd}; start it so, or choose another --dir"
+                f"{directory} holds a cluster that was created with --mode {stored.mode} "
+                f"--stores {stored.stores} --pds {stored.pds} --pd {stored.pd}. Use the same "
+                "options, or choose another --dir."
             )
 
     def visible_stores(self, testbed: Testbed) -> tuple[str, ...]:
-        """The stores that the user sees."""
+        """Return the stores to display."""
         return self.names
 
     @contextlib.asynccontextmanager
     async def maintain(
         self, testbed: Testbed, cluster: RunningMinitikv, viewer: Viewer, stop: asyncio.Event
     ) -> AsyncIterator[None]:
-        """Do nothing: nodes that have ended are not replaced."""
+        """Do nothing, because a fixed cluster does not replace nodes that exit."""
         yield
 
 
 class Form(Protocol):
-    """The nodes of a cluster: a fixed ``Shape``, or those that a file declares."""
+    """The layout of a cluster: either a fixed ``Shape``, or one that is declared in a file."""
 
     @property
     def mode(self) -> str:
@@ -145,43 +148,43 @@ class Form(Protocol):
 
     @property
     def names(self) -> tuple[str, ...]:
-        """Names of all stores, including those that may be added later."""
+        """The names of all stores, including those that may be added later."""
 
     @property
     def members(self) -> tuple[str, ...]:
-        """Nodes that have a member of the placement driver."""
+        """The nodes that run a placement driver member."""
 
     @property
     def nodes(self) -> tuple[str, ...]:
         """All nodes, in the order of their ports."""
 
     def check(self) -> None:
-        """Raise RequestError or Unsupported if there can be no such cluster."""
+        """Raise RequestError or Unsupported if the layout is invalid."""
 
     def plan(self, node: str) -> NodePlan:
-        """What a node runs."""
+        """Return the roles of a node."""
 
     def claim(self, directory: Path) -> None:
-        """Claim the directory for this cluster, or refuse it if it holds another one."""
+        """Claim the directory for this cluster. Raise RequestError if it holds a different one."""
 
     def visible_stores(self, testbed: Testbed) -> tuple[str, ...]:
-        """The stores that the user sees."""
+        """Return the stores to display."""
 
     def maintain(
         self, testbed: Testbed, cluster: RunningMinitikv, viewer: Viewer, stop: asyncio.Event
     ) -> contextlib.AbstractAsyncContextManager[None]:
-        """A context in which the serving cluster is kept as declared; an exception ends ``up``."""
+        """Return a context that keeps the cluster as declared. An exception in it stops ``up``."""
 
 
 class Served(msgspec.Struct, frozen=True, kw_only=True):
-    """A cluster that serves.
+    """The addresses of a cluster that is ready for clients.
 
     Attributes:
-        pd: addresses of the placement driver's members, as a TiKV client wants them.
-        stores: address by store.
-        directory: of logs and data.
-        mysql: the address for MySQL clients; empty: there is none.
-        mongo: the address for MongoDB clients; empty: there is none.
+        pd: the addresses of the placement driver members, in the form that a TiKV client expects.
+        stores: the address of each store.
+        directory: the directory that holds the logs and the data.
+        mysql: the address for MySQL clients, or "" if there is none.
+        mongo: the address for MongoDB clients, or "" if there is none.
     """
 
     mode: str
@@ -193,19 +196,19 @@ class Served(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Viewer(Protocol):
-    """Shows the user the status of the cluster."""
+    """Displays the status of the cluster to the user."""
 
     def serves(self, served: Served) -> None:
-        """Called once, when the cluster serves."""
+        """Called once, when the cluster is ready for clients."""
 
     def update(self, status: ClusterStatus) -> None:
         """Called several times a second with the current status."""
 
     def ended(self, node: str, reason: str) -> None:
-        """A node has ended by itself."""
+        """Called when a node exits unexpectedly."""
 
     def stepped(self, line: str) -> None:
-        """Called with a message: a step towards the declared cluster was taken, or it has a problem."""
+        """Called with a message about a reconciliation step, or about a problem with the cluster."""
 
 
 # -- starting and serving ----------------------------------------------------------------------
@@ -221,19 +224,20 @@ def bring_up(
     seed: int,
     servers: ServerOptions = ServerOptions(),  # noqa: B008 - frozen
 ) -> None:
-    """Start the cluster, show its status, and end it at SIGINT or SIGTERM.
+    """Start the cluster, display its status, and stop it on SIGINT or SIGTERM.
 
     Raises:
-        RequestError: the shape makes no sense, or is not that of the directory.
+        RequestError: the layout is invalid, or does not match the directory.
         Unsupported: ``on`` is not ``local``.
-        HostError: a port is taken, another up uses the directory, or a permission is missing.
-        NodeFailed: a node did not come up, or all have ended.
+        HostError: a port or the directory is in use, or a permission is missing.
+        NodeFailed: a node did not start, or all nodes have exited.
     """
     shape.check()
     servers.check(shape.mode)
     if on != "local":
         raise Unsupported(
-            f"up starts processes of this machine, not nodes on {on!r}; leave out --on"
+            f"splitbrain up runs only local processes, so it does not support --on {on}. "
+            "Remove --on."
         )
     options = LocalOptions.named(proxies=False, keep_data=directory is not None)
     if port_base:
@@ -241,7 +245,7 @@ def bring_up(
     with Signals(own_process=True) as signals, contextlib.suppress(KeyboardInterrupt):
         label = f"splitbrain-up-{secrets.token_hex(8)}"
         with _open_directory(directory, shape, label, signals) as (directory_path, journal):
-            # After ``claim`` the shape knows all its nodes.
+            # The shape's list of nodes is complete only after ``claim``.
             spec = TestSpec(workload="up", nodes=shape.nodes, seed=seed, options=options)
             run_info = RunInfo(
                 spec=spec,
@@ -255,7 +259,7 @@ def bring_up(
             async def serve(stop: asyncio.Event) -> None:
                 await _serve(shape, run_info, viewer, stop, servers)
 
-            # A second signal cancels ``serve``; what is left is healed when the directory is closed.
+            # A second signal cancels ``serve``. Closing the directory cleans up whatever remains.
             with signals.hold(), contextlib.suppress(asyncio.CancelledError):
                 LocalSubstrate().run(partial(signals.run, serve))
 
@@ -264,7 +268,7 @@ def bring_up(
 def _open_directory(
     directory: Path | None, shape: Form, label: str, signals: Signals
 ) -> Iterator[tuple[str, FileJournal]]:
-    """The cluster's directory and journal; a temporary directory is removed at the end."""
+    """Yield the cluster's directory and journal. A temporary directory is removed at the end."""
     with (
         _temporary_directory(label)
         if directory is None
@@ -302,22 +306,23 @@ def _temporary_directory(label: str) -> Iterator[str]:
 
 @contextlib.contextmanager
 def _user_directory(directory: Path, shape: Form) -> Iterator[str]:
-    """The user's directory, locked; leftover processes of an earlier ``up`` are ended."""
+    """Lock the user's directory, and stop any processes left over from an earlier ``up``."""
     path = directory.absolute()
     try:
         path.mkdir(parents=True, exist_ok=True)
         handle = os.open(path / "lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o644)
     except OSError as error:
         raise HostError(
-            f"{directory}: {error.strerror}; choose another --dir, or leave it out"
+            f"cannot use the directory {directory}: {error.strerror}. Choose another --dir, "
+            "or omit it."
         ) from error
     try:
         try:
             fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except OSError as error:
             raise HostError(
-                f"{directory} is in use by another splitbrain up; end that one, or choose "
-                "another --dir"
+                f"{directory} is in use by another splitbrain up. Stop that command, or "
+                "choose another --dir."
             ) from error
         heal()
         shape.claim(path)
@@ -367,7 +372,7 @@ def _labels(shape: Form) -> set[tuple[str, str]]:
 
 
 async def _place_ranges(members: Sequence[Node], rules: Sequence[Any]) -> None:
-    """Send placement rules to all members of the placement driver; only the leader accepts them."""
+    """Send placement rules to every placement driver member. Only the leader accepts them."""
     for member in members:
         with contextlib.suppress(OSError, ValueError):
             await member.control("pd-place-ranges", {"rules": rules}, timeout_s=_STATUS_S)
@@ -376,7 +381,7 @@ async def _place_ranges(members: Sequence[Node], rules: Sequence[Any]) -> None:
 async def _start(
     shape: Form, run_info: RunInfo, testbed: Testbed, running: list[RunningMinitikv]
 ) -> bool:
-    """Start the nodes, and wait until the placement driver knows a leader."""
+    """Start the nodes, and wait until the placement driver reports a region leader."""
     plans = {node: shape.plan(node) for node in shape.nodes}
     timeout_s = 2 * next(p.store.election_timeout_s for p in plans.values() if p.store)
     random = run_info.random.child("system")
@@ -386,7 +391,9 @@ async def _start(
     deadline_s = time.monotonic() + _READY_S
     while not has_leader(await node_statuses(testbed)):
         if time.monotonic() > deadline_s:
-            raise CannotError(f"the placement driver knows of no leader after {_READY_S:g} s")
+            raise CannotError(
+                f"the placement driver reported no region leader within {_READY_S:g} s"
+            )
         await asyncio.sleep(0.05)
     return True
 
@@ -411,7 +418,7 @@ async def _watch(shape: Form, testbed: Testbed, viewer: Viewer, stop: asyncio.Ev
             viewer.ended(crash.node, crash.reason)
             if all(node.state().status == "exited" for node in testbed.nodes.values()):
                 raise NodeFailed(
-                    crash.node, f"ended, and all others too: {crash.reason}", crash.log
+                    crash.node, f"exited, as did all other nodes: {crash.reason}", crash.log
                 )
         with contextlib.suppress(TimeoutError):
             await asyncio.wait_for(stop.wait(), _POLL_S)
@@ -421,7 +428,7 @@ async def _watch(shape: Form, testbed: Testbed, viewer: Viewer, stop: asyncio.Ev
 
 
 class StoreStatus(msgspec.Struct, frozen=True, kw_only=True):
-    """The status of a store: ``up`` or ``down``, its regions, and how many of them it leads."""
+    """A store's state (``up`` or ``down``), and the numbers of regions that it holds and leads."""
 
     node: str
     address: str
@@ -434,10 +441,11 @@ class ClusterStatus(msgspec.Struct, frozen=True, kw_only=True):
     """The status of the cluster.
 
     Attributes:
-        driver: the leader of the placement driver; empty: unknown.
-        regions: how many there are, including those without a leader.
+        driver: the leader of the placement driver, or "" if it is unknown.
+        regions: the number of regions, including those without a leader.
         physical_ms: the physical part of the last timestamp, or of the next one if there was none.
-        timestamps: how many the leader has allocated since its process started.
+        timestamps: the number of timestamps that the leader has allocated since its process
+            started.
     """
 
     driver: str = ""
@@ -448,9 +456,9 @@ class ClusterStatus(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def cluster_status(addresses: dict[str, str], statuses: dict[str, Any]) -> ClusterStatus:
-    """The cluster's status, from the statuses of its nodes; a store without one is down.
+    """Combine the statuses of the nodes into that of the cluster. A store without a status is down.
 
-    ``addresses`` are those of the stores.
+    ``addresses`` maps each store to its address.
 
     >>> leads = {"regions": {"2": {"role": "leader"}, "7": {"role": "follower"}}}
     >>> leads["member"] = {"serves": True, "physical_ms": 5, "timestamps": 3}
@@ -488,7 +496,7 @@ def cluster_status(addresses: dict[str, str], statuses: dict[str, Any]) -> Clust
 
 
 def has_leader(statuses: dict[str, Any]) -> bool:
-    """Whether the placement driver knows the leader of any region."""
+    """Whether the placement driver reports a leader for any region."""
     return any(
         store["leaders"]
         for status in statuses.values()
@@ -497,7 +505,7 @@ def has_leader(statuses: dict[str, Any]) -> bool:
 
 
 async def node_statuses(testbed: Testbed) -> dict[str, Any]:
-    """The status of each node; empty for one that is down."""
+    """Return the status of each node. The status of a node that is down is empty."""
     nodes = testbed.nodes
     answers = await asyncio.gather(*map(node_status, nodes.values()))
     return dict(zip(nodes, answers, strict=True))
