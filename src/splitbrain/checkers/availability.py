@@ -1,27 +1,32 @@
-"""How long no operation succeeded, and how soon after a heal one did.
+"""Measure outages, and the time that the system takes to recover after a fault is healed.
 
-Figures only: always valid.  They tell an operator what a fault costs, and a drill can limit them.
+This checker only reports figures, so its verdict is always valid.  The figures show an operator
+what a fault costs, and a drill can set limits on them.
 
     faults     |---- partition ----|
     successes  x x x             x    x x x x
                    '-- outage --'      '- recovery, from the heal to the end of the first
                                           operation that was invoked after it and succeeded
 
-An operation that began before a heal proves nothing about the time after it, so only operations
-invoked at or after a heal count for its recovery.  The time between the marks ``heal`` and ``final``
-is cut out, because clients send nothing then.  Outages shorter than the usual gap between operations
-do not show.
+An operation that began before a heal proves nothing about the time after it, so recovery counts
+only operations invoked at or after the heal.  The time between the phase marks ``heal`` and
+``final`` is excluded, because clients send nothing then.  Outages shorter than the usual gap
+between operations cannot be detected.
 
-``stats``, all times in seconds since the test began, or seconds long:
+In ``stats``, durations are in seconds, and times are in seconds since the start of the test:
 
-``availability``     share of the whole seconds of the main phase with a success; null if there is none
-``outage_s``         longest time without a success that began in the main phase; ``outage_at_s``: when
-``recovery_s``       longest recovery after a heal that left no other fault active; null without one
-``median_recovery_s``  the median of these
-``unrecovered``      heals after which no operation succeeded; their time until the end counts
-``faults``           the first 200: id, fault, targets, start_s, stop_s, outage_s (longest time without
-                     a success from its start to the recovery), recovery_s
-``nodes``            for clients bound to each node: availability, outage_s, asked, ok
+- ``availability``: the fraction of the main phase's full seconds that contain a success.
+- ``outage_s``: the longest time without a success that began in the main phase.
+- ``outage_at_s``: when that outage began.
+- ``recovery_s``: the longest recovery after a heal that left no other fault active.
+- ``median_recovery_s``: the median of those recoveries.
+- ``unrecovered``: the number of heals after which no operation succeeded.
+- ``faults``: id, fault, targets, start_s, stop_s, outage_s and recovery_s of the first 200 faults.
+- ``nodes``: availability, outage_s, asked and ok for the clients of each node.
+
+A figure is null if there was nothing to measure.  If the system never recovered from a heal, the
+time until the end of the test counts as its recovery.  The outage of a single fault is the longest
+time without a success between its start and the recovery.
 """
 
 from __future__ import annotations
@@ -41,17 +46,17 @@ from splitbrain.history.history import History
 from splitbrain.history.op import NEMESIS
 
 FAULTS_MAX: Final = 200
-"""The number of faults that are listed."""
+"""The maximum number of faults listed in ``stats``."""
 
 _SECOND_NS: Final = 1_000_000_000
 Ints = npt.NDArray[np.int64]
 
 Call = tuple[int, int]
-"""When an operation was invoked and when it succeeded, on the axis of ``_Axis``."""
+"""The invocation and completion times of a successful operation, as positions on ``_Axis``."""
 
 
 class AvailabilityChecker:
-    """How long no operation succeeded, and how soon one did after a heal."""
+    """Measures outages and recovery times."""
 
     def check(self, history: History, options: Mapping[str, Any], budget: Budget) -> Result:
         axis = _Axis(history)
@@ -83,23 +88,23 @@ class AvailabilityChecker:
             stats["nodes"][node] = row
         share, parts = stats["availability"], []
         if share is not None:
-            parts.append(f"some operation succeeded in {share:.1%} of the seconds")
+            parts.append(f"at least one operation succeeded in {share:.1%} of all seconds")
         parts.append(
-            f"longest time without a success {stats['outage_s']:g} s, from "
+            f"the longest outage lasted {stats['outage_s']:g} s and began at "
             f"{stats['outage_at_s']:g} s"
         )
         if recoveries:
-            parts.append(f"slowest recovery after a heal {stats['recovery_s']:g} s")
+            parts.append(f"the slowest recovery after a heal took {stats['recovery_s']:g} s")
         return Result(verdict=VALID, summary="; ".join(parts), stats=stats)
 
 
 class _Axis:
-    """Time without the healing phase.
+    """A time axis from which the healing phase is removed.
 
     Attributes:
-        begin: start of the main phase.
-        heal: its end, where the cut begins.
-        end: end of the history, less the cut.
+        begin: the start of the main phase.
+        heal: the end of the main phase, where the removed interval begins.
+        end: the end of the history, minus the length of the removed interval.
     """
 
     def __init__(self, history: History) -> None:
@@ -116,23 +121,23 @@ class _Axis:
 
 
 class _Successes:
-    """Operations that succeeded, on the axis."""
+    """The successful operations, positioned on the time axis."""
 
     def __init__(self, calls: Sequence[Call]) -> None:
         spans: Ints = np.array(calls, dtype=np.int64).reshape(-1, 2)
         spans = spans[np.argsort(spans[:, 0], kind="stable")]
         self.begins = spans[:, 0]
         self.ends = np.sort(spans[:, 1])
-        # For each operation, the earliest end of this one and all that began later.
+        # For each operation, the earliest completion among it and all operations that began later.
         self.next_end = np.minimum.accumulate(spans[::-1, 1])[::-1]
 
-    def first_end_after(self, moment: int) -> int | None:
-        """The earliest end of an operation that began at ``moment`` or later."""
-        i = int(np.searchsorted(self.begins, moment))
+    def first_end_after(self, time: int) -> int | None:
+        """Return the earliest completion of an operation that began at or after ``time``."""
+        i = int(np.searchsorted(self.begins, time))
         return int(self.next_end[i]) if i < len(self.next_end) else None
 
     def longest_gap(self, begin: int, end: int) -> tuple[int, int]:
-        """The longest time without a success inside [begin, end], and when it began."""
+        """Return the length and the start of the longest time without a success in [begin, end]."""
         first = np.searchsorted(self.ends, begin)
         last = np.searchsorted(self.ends, end, side="right")
         points = np.concatenate(([begin], self.ends[first:last], [max(begin, end)]))
@@ -141,7 +146,7 @@ class _Successes:
         return int(gaps[widest]), int(points[widest])
 
     def figures(self, axis: _Axis) -> dict[str, Any]:
-        """The share of whole seconds of the main phase with a success, and the longest outage."""
+        """Return the availability during the main phase, and the longest outage."""
         seconds = (axis.heal - axis.begin) // _SECOND_NS
         seconds_with_success = np.unique(
             (self.ends[self.ends >= axis.begin] - axis.begin) // _SECOND_NS
@@ -166,7 +171,10 @@ class _Successes:
 def _faults(
     bands: Sequence[Band], successes: _Successes, axis: _Axis
 ) -> tuple[list[dict[str, Any]], list[float], int]:
-    """A row for each fault; recoveries after heals that left no other fault; heals without one."""
+    """Return a row for each fault, the recovery times, and the number of heals without recovery.
+
+    Only heals that left no other fault active count for the last two.
+    """
     rows: list[dict[str, Any]] = []
     recoveries: list[float] = []
     unrecovered = 0

@@ -1,6 +1,7 @@
-"""Fault bands: from a fault's invocation to its heal, plus the time the system may take to recover.
+"""Fault intervals ("bands"): the time from the injection of a fault to its heal.
 
-Read from nemesis operations alone, so that a history file tells all that a checker needs.
+The intervals are derived from nemesis operations alone, so a history file contains everything that
+a checker needs.
 """
 
 from __future__ import annotations
@@ -15,26 +16,27 @@ from splitbrain.history.history import History
 from splitbrain.history.op import NEMESIS, Op
 
 MARKED: Final = "marked"
-"""In the value of an operation: the user's own fault, reported by ``splitbrain mark``."""
+"""The field of an operation's value that identifies a fault reported with ``splitbrain mark``."""
 
 NO_TRIGGER: Final = "no-moment"
-"""Masks a fault that waited for a rare state of the system, which never came."""
+"""The mask of a fault whose trigger point was never reached."""
 
 IDLENESS: Final = "idleness"
-"""Masks a fault during which there was nothing that it could have hindered."""
+"""The mask of a fault during which there was no activity that it could have affected."""
 
 
 class Band(msgspec.Struct, frozen=True, kw_only=True):
-    """One fault from its beginning to its end.
+    """The interval during which one fault was active.
 
     Attributes:
-        id: joins its start and stop.
-        start: index of the start's invocation.
-        begin_ns: when the start was invoked; or, if it waited for a moment, when that came.
-        end_ns: when the stop (of a one-shot fault: the start) was completed; None: never healed.
-        value: what the start's completion said, or its invocation if there is none.
-        stop_value: what the stop's completion said.
-        error: what the start ended in, if it failed.
+        id: pairs the start of the fault with its stop.
+        start: the index of the start's invocation.
+        begin_ns: when the start was invoked, or when its trigger point was reached if it had one.
+        end_ns: when the stop completed (the start, for a one-shot fault), or None if the fault was
+            never healed.
+        value: the value of the start's completion, or of its invocation if it never completed.
+        stop_value: the value of the stop's completion.
+        error: the error of the start, if it failed.
     """
 
     id: str
@@ -48,17 +50,17 @@ class Band(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def marked(self) -> bool:
-        """The user caused it and marked its time, so no injector has to prove an effect."""
+        """Whether the user caused the fault and marked it, so that no proof of effect is needed."""
         return bool(self.value.get(MARKED))
 
     @property
     def once(self) -> bool:
-        """It was over as soon as it had happened, and had no stop."""
+        """Whether this is a one-shot fault, which ends immediately and has no stop."""
         return not self.marked and (self.fault in ONE_SHOT or bool(self.value.get("over")))
 
     @property
     def missed(self) -> bool:
-        """It waited for a moment that never came, and did nothing."""
+        """Whether the fault did nothing because its trigger point was never reached."""
         return any(proof.get("masked") == NO_TRIGGER for proof in proofs_of(self.value))
 
 
@@ -67,7 +69,7 @@ _ONE_SHOT = """
     remove-store replace-store gc restart
 """
 ONE_SHOT = frozenset(_ONE_SHOT.split())
-"""One-shot faults of older runs, which did not record ``over`` for them."""
+"""The one-shot faults, for older runs that did not record ``over`` for them."""
 
 _COUNTED = """
     partition delay loss duplication reordering corruption rate stale-messages
@@ -75,18 +77,19 @@ _COUNTED = """
     cpu failpoint
 """
 COUNTED = frozenset(_COUNTED.split())
-"""Bundled faults whose stop reports what was counted since their start.
+"""Bundled faults whose stop reports counters that cover the time since their start.
 
-That proves a fault whose start observed nothing.
+These counters prove the effect of a fault whose start observed nothing.
 """
 
 
 def observations(band: Band) -> Sequence[Mapping[str, Any]]:
-    """The proofs that were observed while the fault was active: those of its start.
+    """Return the proofs of effect that were observed while the fault was active.
 
-    A stop observes the heal, which does not show that the fault ever had an effect.  So its proofs
-    count only if they cover the whole band, as for random faults, and only if the start has none.  A
-    fault whose start failed has no proofs.
+    These are normally the proofs of its start.  A stop observes the heal, which does not show that
+    the fault ever had an effect.  The proofs of a stop therefore count only if they cover the whole
+    interval, as they do for probabilistic faults, and only if the start has none.  A fault whose
+    start failed has no proofs.
 
     >>> healed = [{"target": "n1", "effective": True, "observed": "process running"}]
     >>> kill = Band(id="a", fault="kill", start=0, begin_ns=5, stop_value={"proof": healed})
@@ -102,7 +105,9 @@ def observations(band: Band) -> Sequence[Mapping[str, Any]]:
 
 
 def reaches_no_majority(node: str, cut: Iterable[Sequence[str]], nodes: Sequence[str]) -> bool:
-    """Whether links that were cut keep a node from a majority, itself included, in both directions.
+    """Return whether the cut links separate a node from every majority.
+
+    The node itself counts toward a majority.  A link counts only if it works in both directions.
 
     >>> reaches_no_majority("n1", [("n1", "n2"), ("n3", "n1")], ("n1", "n2", "n3"))
     True
@@ -120,15 +125,15 @@ def proofs_of(value: Mapping[str, Any]) -> list[Mapping[str, Any]]:
 
 
 def value_of(op: Op) -> Mapping[str, Any]:
-    """The value of an event of the nemesis; empty if it is no mapping."""
+    """Return the value of a nemesis event, or an empty mapping if the value is not a mapping."""
     return op.value if isinstance(op.value, Mapping) else {}
 
 
 def fault_bands(history: History) -> tuple[Band, ...]:
-    """All faults of a history, by beginning.
+    """Return all fault intervals of a history, in the order of their starts.
 
-    ``heal-all`` ends every open band except those of the user's own faults.  An id may be used again;
-    a stop ends all open bands with that id.
+    ``heal-all`` ends every open interval except those of faults that the user marked.  An id may be
+    reused, and a stop ends all open intervals with that id.
     """
     bands: list[Band] = []
     open_bands: dict[str, list[int]] = {}
@@ -176,7 +181,7 @@ def _closed(band: Band, op: Op, value: Mapping[str, Any]) -> Band:
 
 
 def merge(bands: Iterable[Band], *, recovery_ns: int, end_ns: int) -> Sequence[tuple[int, int]]:
-    """Disjoint intervals of time under some fault or recovering from one, ascending.
+    """Return the sorted, disjoint intervals in which a fault was active or recovery was allowed.
 
     >>> band = Band(id="a", fault="kill", start=0, begin_ns=5, end_ns=9)
     >>> merge([band], recovery_ns=3, end_ns=100)
@@ -196,7 +201,7 @@ def merge(bands: Iterable[Band], *, recovery_ns: int, end_ns: int) -> Sequence[t
 
 
 def overlap(bands: Iterable[Band], begin_ns: int, end_ns: int) -> float:
-    """The share of that time in which two faults or more were active at once.
+    """Return the fraction of the given time during which at least two faults were active.
 
     >>> spans = [(0, 4), (2, 6), (3, 5), (9, 12)]
     >>> bands = [Band(id="", fault="kill", start=0, begin_ns=i, end_ns=j) for i, j in spans]
@@ -219,16 +224,17 @@ def overlap(bands: Iterable[Band], begin_ns: int, end_ns: int) -> float:
 
 
 def inside(spans: Sequence[tuple[int, int]], begin_ns: int, end_ns: int) -> bool:
-    """True if [begin_ns, end_ns] touches one of the disjoint, ascending spans."""
+    """Return whether [begin_ns, end_ns] intersects one of the sorted, disjoint spans."""
     i = bisect_right(spans, (end_ns, 1 << 62))
     return i > 0 and spans[i - 1][1] >= begin_ns
 
 
 def phase_marks(history: History) -> Mapping[str, int]:
-    """When each phase first began, in ns; history files of other tools have no phases.
+    """Return the time in nanoseconds at which each phase first began.
 
-    The driver marks the start of each phase with an event of the nemesis's process: ``main`` (clients
-    and faults), ``heal`` (faults only, no client operations), ``final`` (clients only) and ``end``.
+    The driver marks the start of each phase with a nemesis event: ``main`` (clients and faults),
+    ``heal`` (faults only, no client operations), ``final`` (clients only) and ``end``.  History
+    files from other tools have no phases.
 
     >>> from splitbrain.history.op import Op
     >>> mark = Op(process=NEMESIS, type="info", f="phase", value={"phase": "main"}, time_ns=7)

@@ -1,9 +1,9 @@
 """``bank``: transfers between accounts never change the total of all balances.
 
-An ok ``read`` is a map from account to balance.  Each must show every account, sum to the total and,
-unless allowed, contain no negative balance.  Anomalies: ``wrong-total``, ``negative-balance``,
-``wrong-accounts``.  Where the isolation level allows lost updates, a wrong total is no anomaly; it is
-counted in ``stats.lawful``.
+A successful ``read`` returns a map from account to balance.  It must contain every account
+(``wrong-accounts``), sum to the total (``wrong-total``) and, unless that is allowed, contain no
+negative balance (``negative-balance``).  If the isolation level allows lost updates, a wrong total
+is not an anomaly and is only counted in ``stats.lawful``.
 """
 
 from __future__ import annotations
@@ -28,8 +28,8 @@ class BankChecker:
     """The balances have the same total in every read.
 
     Args:
-        accounts: how many there are, numbered from 0.
-        opening: the initial balance of each.
+        accounts: the number of accounts, which are numbered from 0.
+        opening: the initial balance of each account.
         negative: whether a balance may be negative.
         lawful: whether the isolation level allows lost updates, which change the total.
     """
@@ -46,7 +46,7 @@ class BankChecker:
     def of_accounts(
         cls, names: Collection[str], total: int, *, negative: bool = False, lawful: bool = False
     ) -> Self:
-        """A checker for named accounts, of which a read may omit those that are empty."""
+        """Create a checker for named accounts.  A read may omit accounts that are empty."""
         checker = cls(0, 0, negative=negative, lawful=lawful)
         checker.accounts, checker.total = len(names), total
         checker._names, checker._requires_all = frozenset(names), False
@@ -101,7 +101,7 @@ class BankChecker:
 
 
 def balances_of(value: Any) -> dict[str, Any]:
-    """The balances of a read by account; a list has those of the accounts 0, 1 and so on."""
+    """Return the balances of a read by account.  In a list, the position is the account number."""
     pairs = value.items() if isinstance(value, Mapping) else enumerate(value or ())
     return {str(name): balance for name, balance in pairs}
 

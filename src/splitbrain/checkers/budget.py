@@ -1,4 +1,4 @@
-"""Limits on the time and memory of a check.  No other module of this package reads a clock.
+"""Time and memory limits for a check.  No other module in this package reads a clock.
 
 >>> Budget(seconds=1e9, megabytes=64).exceeded()
 False
@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Final, TypeVar
 
 _MEMORY_CHECK_S: Final = 0.05
-"""Time between two checks of the memory, which cost a hundred times as much as reading the clock."""
+"""The interval between memory checks, which cost 100 times as much as reading the clock."""
 
 Task = TypeVar("Task")
 
@@ -26,29 +26,30 @@ _STATM: Final = Path("/proc/self/statm")
 
 
 class BudgetExhausted(BaseException):
-    """Raised from outside in a check that continues after its budget has ended.
+    """Raised asynchronously inside a check that keeps running after its budget is used up.
 
-    Not an ``Exception``, so that code that catches those to report a broken checker lets it pass.
+    It does not derive from ``Exception``, so the handlers that report a crashed checker do not
+    catch it.
     """
 
 
 def resident_bytes() -> int:
-    """The resident memory of this process."""
+    """Return the resident memory of this process."""
     return int(_STATM.read_bytes().split()[1]) * _PAGE_BYTES
 
 
 class Budget:
-    """Seconds from now, and bytes by which the process may grow.  A check obeys both.
+    """The time and memory that a check may use.
 
     Args:
-        seconds: wall time from now.
-        megabytes: memory, in MiB, beyond what the process uses now.
-        whole: ``megabytes`` limits all memory of the process, not its growth.
-        clock: seconds, from any origin.
-        memory: bytes that the process uses.
+        seconds: the wall-clock time, starting now.
+        megabytes: the memory in MiB, in addition to what the process already uses.
+        whole: apply ``megabytes`` to the total memory of the process instead of its growth.
+        clock: returns the time in seconds since an arbitrary origin.
+        memory: returns the number of bytes that the process uses.
     """
 
-    __slots__ = ("_bytes", "_clock", "_deadline", "_look_at", "_memory", "seconds")
+    __slots__ = ("_bytes", "_clock", "_deadline", "_memory", "_memory_check_at", "seconds")
 
     def __init__(
         self,
@@ -63,60 +64,60 @@ class Budget:
         self._clock = clock
         self._memory = memory
         self._bytes = int(megabytes * (1 << 20)) + (0 if whole else memory())
-        self._look_at = clock()
-        self._deadline = self._look_at + seconds
+        self._memory_check_at = clock()
+        self._deadline = self._memory_check_at + seconds
 
     @property
     def bytes_max(self) -> int:
-        """Bytes that may still be allocated."""
+        """The number of bytes that may still be allocated."""
         return max(0, self._bytes - self._memory())
 
     def remaining_s(self) -> float:
-        """Seconds left, never negative."""
+        """Return the remaining time in seconds, which is never negative."""
         return max(0.0, self._deadline - self._clock())
 
     def exceeded(self) -> bool:
-        """True once the time is up, and while the memory is used up."""
+        """Return whether the time is up or the memory limit is currently exceeded."""
         return self.why() is not None
 
     def why(self) -> str | None:
-        """Which limit is reached, ``time`` or ``memory``; None if neither is."""
+        """Return the limit that has been reached, ``time`` or ``memory``, or None."""
         now = self._clock()
         if now >= self._deadline:
             return "time"
-        if now < self._look_at:
+        if now < self._memory_check_at:
             return None
         if self._memory() > self._bytes:
             return "memory"
-        self._look_at = now + _MEMORY_CHECK_S
+        self._memory_check_at = now + _MEMORY_CHECK_S
         return None
 
     def part(self, seconds: float) -> Budget:
-        """A budget that ends after ``seconds`` or with this one, whichever comes first."""
+        """Return a budget that ends after ``seconds`` or with this one, whichever comes first."""
         budget = object.__new__(Budget)
         budget.seconds = min(seconds, self.remaining_s())
         budget._clock, budget._memory, budget._bytes = self._clock, self._memory, self._bytes
-        budget._look_at = self._clock()
-        budget._deadline = min(self._deadline, budget._look_at + seconds)
+        budget._memory_check_at = self._clock()
+        budget._deadline = min(self._deadline, budget._memory_check_at + seconds)
         return budget
 
 
 def try_in_rounds(
     tasks: Iterable[Task], budget: Budget, attempt: Callable[[Task, Budget], bool]
 ) -> list[Task]:
-    """Try the tasks until all are finished or the budget ends; returns the unfinished ones.
+    """Attempt the tasks until all have finished or the budget ends, and return the unfinished ones.
 
-    The order of the tasks does not matter.  Each is tried for a short time; if it did not finish, it
-    starts again in the next round with at least twice the time.  Time that a task does not need goes to
-    the others, and the last one gets the whole rest.  A task that never finishes had more than half of
-    its fair share in one attempt.
+    The order of the tasks does not affect the result.  Each task first gets a short time slice.  If
+    it does not finish, it restarts in the next round with at least twice the time.  Time that a
+    task does not need goes to the others, and the last task gets all that remains.  A task that
+    never finishes has had more than half of its fair share in a single attempt.
 
     >>> try_in_rounds(["easy", "hard"], Budget(60), lambda task, part: task == "easy")
     ['hard']
 
     Args:
-        tasks: in the order in which they are tried.
-        attempt: tries one task within a budget of its own; true if the task is finished.
+        tasks: the tasks, in the order in which they are attempted.
+        attempt: runs one task within the given budget, and returns whether it finished.
     """
     unfinished_tasks = list(tasks)
     last_slice_s = 0.0
@@ -142,12 +143,12 @@ _RARE_THRESHOLD: Final = (100_000, 50, 50)
 
 @contextmanager
 def rare_garbage_collection() -> Iterator[None]:
-    """Run the garbage collector less often: it took a fifth of a long check.
+    """Run the garbage collector less often, because it can take a fifth of a long check.
 
-    Histories and searches hold millions of objects, and hardly ever a cycle.
+    Histories and searches hold millions of objects, but hardly any reference cycles.
     """
     old_threshold = gc.get_threshold()
-    if old_threshold == _RARE_THRESHOLD:  # another thread has set it, and restores it
+    if old_threshold == _RARE_THRESHOLD:  # another thread set it and will restore it
         yield
         return
     gc.set_threshold(*_RARE_THRESHOLD)

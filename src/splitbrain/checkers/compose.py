@@ -1,15 +1,17 @@
-"""Several checkers as one: the worst verdict, with the evidence of every part.
+"""Combine several checkers into one that reports the worst verdict and all of their evidence.
 
-    >>> from splitbrain.checkers.stats import StatsChecker
-    >>> from splitbrain.history.history import History
-    >>> compose({"stats": StatsChecker()}).check(History(), {}, Budget()).verdict
-    'valid'
+>>> from splitbrain.checkers.stats import StatsChecker
+>>> from splitbrain.history.history import History
+>>> compose({"stats": StatsChecker()}).check(History(), {}, Budget()).verdict
+'valid'
 
-A part that raises is a broken checker, not a broken system: its verdict is unknown, reason
-``checker-crashed``, with the traceback in its stats, and it never hides the anomalies of other parts.
-A RequestError is the caller's mistake (such as a model that does not know the history's functions);
-it is raised again unless another part found the history invalid.  So is a HarnessError that lists all
-results that break the contract of checkers, and the checkers that returned them.
+An exception in one of the checkers is a bug in that checker, not in the system under test.  Its
+verdict is unknown with the reason ``checker-crashed``, its ``stats`` contain the traceback, and it
+never hides anomalies that other checkers found.
+
+A RequestError is the caller's mistake, such as a model that does not support the history's
+functions.  A malformed result causes a HarnessError that lists every such result with its checker.
+Both are raised unless another checker found the history invalid.
 """
 
 from __future__ import annotations
@@ -40,9 +42,10 @@ TRACEBACK_MAX = 4000
 
 
 class Composed:
-    """Runs its parts on one budget.
+    """Runs several checkers within one budget.
 
-    Parts whose ``greedy`` is true would use any budget up: they run last and share what is left.
+    Checkers whose ``greedy`` attribute is true can use up any budget, so they run last and share
+    what is left.
     """
 
     def __init__(self, checkers: Mapping[str, Checker]) -> None:
@@ -67,11 +70,13 @@ class Composed:
                 request_errors.append(error)
                 results[name] = unknown("refused-request", str(error))
             problems: tuple[str, ...] = ()
-            # A verdict in time matters more than the check of its form.
+            # Returning the verdict in time matters more than validating its form.
             with suppress(BudgetExhausted):
                 problems = result_problems(results[name], history)
             if problems:
-                prefix = f"checker {name}, {describe_origin(checker)}, broke its contract: "
+                prefix = (
+                    f"checker {name}, {describe_origin(checker)}, returned a malformed result: "
+                )
                 contract_errors.append(prefix + "; ".join(problems))
                 results[name] = unknown("broken-contract", contract_errors[-1])
         merged = merge({name: results[name] for name in self.checkers})
@@ -86,10 +91,11 @@ compose = Composed
 
 
 def merge(results: Mapping[str, Result]) -> Result:
-    """One Result of several, by name: the worst verdict, with the summary of the part that decides it.
+    """Merge named results into one with the worst verdict.
 
-    If that is invalid, it is the part with the most telling anomaly, else the first one.  Anomalies of
-    all parts are kept, the most telling first.
+    The summary of an invalid result comes from the checker with the highest-ranked anomaly.  That
+    of an unknown result comes from the first undecided checker.  The anomalies of all checkers are
+    kept and sorted by rank.
     """
     verdict = worst(result.verdict for result in results.values())
     worst_parts = [result for result in results.values() if result.verdict == verdict]
@@ -130,9 +136,9 @@ def _check_safely(
     except RequestError:
         raise
     except BudgetExhausted as spent:
-        text = f"undecided within the budget: checker {name} was stopped when it ran out of {spent}"
+        text = f"checker {name} was stopped because it ran out of {spent}"
         return unknown("budget", text)
-    except Exception as error:  # noqa: BLE001 (any bug of a checker, plug-ins included)
+    except Exception as error:  # noqa: BLE001 (any bug in a checker or plugin)
         mistake = mistake_in(error) or f"{type(error).__name__}: {error}"
         trace = traceback.format_exc()[-TRACEBACK_MAX:]
         return unknown(
@@ -144,7 +150,7 @@ def _check_safely(
 
 
 class Only:
-    """Passes on the client events of some functions, and all events of the nemesis.
+    """Restricts a checker to the client events of the given functions, plus all nemesis events.
 
     >>> from splitbrain.checkers.unique_ids import UniqueIdsChecker
     >>> ops = [Op(process=0, type=kind, f=f, value=7) for f in ("generate", "dump")
@@ -166,25 +172,25 @@ class Only:
 
 
 class Except(Only):
-    """Passes on everything except the client events of some functions."""
+    """Hides the client events of the given functions from a checker."""
 
     def _includes(self, op: Op) -> bool:
         return op.process == NEMESIS or op.f not in self._functions
 
 
-# --- the contract of checkers -----------------------------------------------------------------
+# --- validating results -----------------------------------------------------------------------
 
 
 _SHOWN_MAX = 200
 
 
 def result_problems(result: Any, history: History) -> tuple[str, ...]:
-    """The points in which ``result`` breaks the contract of ``Checker.check``.
+    """Return the ways in which ``result`` violates the contract of ``Checker.check``.
 
     All problems are reported at once, so that the author of a plugin can fix them together.
 
     >>> result_problems(Result(verdict="invalid", summary="bad"), History())
-    ('invalid without an anomaly: say what should not have happened',)
+    ('an invalid verdict needs at least one anomaly',)
     >>> result_problems(None, History())
     ('it returned None, not a Result',)
     """
@@ -195,13 +201,13 @@ def result_problems(result: Any, history: History) -> tuple[str, ...]:
 
 def _problems(result: Result, history: History) -> Iterator[str]:
     if result.verdict not in (VALID, INVALID, UNKNOWN):
-        yield f"the verdict {result.verdict!r} is none of valid, invalid, unknown"
+        yield f"the verdict must be valid, invalid or unknown, not {result.verdict!r}"
     if not isinstance(result.summary, str):
-        yield f"the summary must be text, not {type(result.summary).__name__}"
+        yield f"the summary must be a string, not {type(result.summary).__name__}"
     if result.verdict == INVALID and not result.anomalies:
-        yield "invalid without an anomaly: say what should not have happened"
+        yield "an invalid verdict needs at least one anomaly"
     if result.verdict == UNKNOWN and not result.reason:
-        yield "unknown without a reason: give a fixed word"
+        yield "an unknown verdict needs a reason, such as budget"
     indexes: Container[int] | None = None
     for number, anomaly in enumerate(result.anomalies):
         if not isinstance(anomaly, Anomaly):
@@ -231,13 +237,13 @@ def _is_step(line: Any) -> bool:
 def _anomaly_problems(number: int, anomaly: Anomaly, indexes: Container[int]) -> Iterator[str]:
     name = f"anomaly {number}"
     if not isinstance(anomaly.kind, str) or not anomaly.kind:
-        yield f"{name} has no kind: give a fixed word such as lost-write"
+        yield f"{name} needs a kind, such as lost-write"
     if not isinstance(anomaly.explanation, str) or not anomaly.explanation:
         yield f"{name} has no explanation"
     unknown_indexes = [index for index in anomaly.ops if index not in indexes]
     if unknown_indexes:
         listed = ", ".join(repr(index) for index in unknown_indexes[:5])
-        yield f"{name} names operations that the history does not hold: {listed}"
+        yield f"{name} refers to operations that are not in the history: {listed}"
     if not all(_is_step(line) for line in anomaly.steps):
         yield f"the steps of {name} must be Step objects with two integers and a string"
     for field, value in (("key", anomaly.key), ("picture", anomaly.picture)):

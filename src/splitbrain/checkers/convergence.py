@@ -1,25 +1,25 @@
-"""After all faults and writes, does every node return the same value?
+"""Check that all nodes return the same value for a register once faults and writes have ended.
 
-For registers.  A key is *quiet* after its last write and after the last heal, and *settled* a given
-time later.  Two reads of a settled key by clients of different nodes must agree; if they do not, the
-replicas have not converged: ``divergence``.
+A key is *quiet* after its last write and the last heal, and *settled* a given time later.  Two
+reads of a settled key on different nodes must agree.  If they do not, the replicas have not
+converged, and the anomaly is ``divergence``.
 
-A write of unknown outcome may take effect at any time, also between two reads, which then differ:
+An indeterminate write may take effect at any time, even between two reads, which then differ:
 
     write 5, never acknowledged   |- - - - - - - - - - - - - - - - - - -
     read by n1                          |--| 3
     read by n2                                |--| 5      explained: 5 took effect late
     read by n1                                       |--| 3      divergence: 3 is back after 5
 
-A pair is explained if one of the reads saw such a write and the other did not begin after that read
-ended.  If a history names no nodes, each process counts as a node.
+Two different reads are acceptable if one of them observed such a write and the other began before
+that read ended.  If a history names no nodes, each process counts as a node.
 
-Keys without two settled reads of different nodes are ``not_compared``; if that is every key, nothing
-was tested: unknown, ``vacuous``.
+Keys without settled reads on two different nodes are counted as ``not_compared``.  If no key could
+be compared, the verdict is unknown with the reason ``vacuous``.
 
-``stats``: keys, compared, not_compared, diverged, diverged_keys, settle_s, and ``slowest_s``: the
-longest time from when a key was quiet to the end of the last read that differs from the key's final
-read (0 if all agreed at once).
+``stats`` contains keys, compared, not_compared, diverged, diverged_keys, settle_s and slowest_s.
+The last is the longest time from when a key became quiet to the end of the last read that differs
+from the key's final read.  It is 0 if all reads agreed immediately.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ class _Read(msgspec.Struct, frozen=True):
     """A successful read.
 
     Attributes:
-        of_unknown_write: a write of unknown outcome may have written its value.
+        of_unknown_write: whether the value may come from an indeterminate write.
     """
 
     invoke: Op
@@ -65,11 +65,11 @@ class _Read(msgspec.Struct, frozen=True):
 
 
 class _Key:
-    """One key after its last write.
+    """The state of one key after its last write.
 
     Attributes:
-        last_write: the last completion of an acknowledged write.
-        reads: those that began when it was quiet, by invocation.
+        last_write: the completion of the last acknowledged write.
+        reads: the reads that began after the key became quiet, in invocation order.
     """
 
     def __init__(self, key: Any, part: History, healed_ns: int) -> None:
@@ -95,7 +95,7 @@ class _Key:
         ]
 
     def slowness_ns(self) -> int:
-        """Time from when the key was quiet to the end of the last read that differs from the final."""
+        """Return how long after the key became quiet a read still differed from the final value."""
         final = max(self.reads, key=lambda read: read.end.index)
         differing_ends_ns = [
             read.end.time_ns for read in self.reads if read.value != final.value
@@ -104,12 +104,11 @@ class _Key:
 
 
 class ConvergenceChecker:
-    """All nodes agree after all faults and writes.
+    """All nodes agree once faults and writes have ended.
 
     Args:
-        settle_s: seconds after which a quiet key is settled.
-
-    The option ``converge-seconds`` of ``check`` overrides it.
+        settle_s: the number of seconds after which a quiet key is settled.  The option
+            ``converge-seconds`` of ``check`` overrides it.
     """
 
     def __init__(self, *, settle_s: float = 0.0) -> None:
@@ -151,11 +150,12 @@ class ConvergenceChecker:
 
 
 class FinalReads(msgspec.Struct, frozen=True):
-    """The last reads of a history that does not have the nodes and times of a run.
+    """The final reads of a history that, unlike a run, does not record nodes and times.
 
     Attributes:
         invocations: the indexes of their invocations.
-        settled: the replicas had time to catch up, so these reads must show every acknowledged write.
+        settled: whether the replicas had time to catch up, so that these reads must include every
+            acknowledged write.
     """
 
     invocations: frozenset[int]
@@ -163,7 +163,7 @@ class FinalReads(msgspec.Struct, frozen=True):
 
 
 def healed_ns(history: History) -> int:
-    """When the last fault ended; the start of the final phase if a fault was never healed."""
+    """Return when the last fault ended, or when the final phase began if a fault was never healed."""
     ends = [band.end_ns for band in fault_bands(history)]
     last_end_ns = max((end for end in ends if end is not None), default=-1)
     if None not in ends:
@@ -172,7 +172,7 @@ def healed_ns(history: History) -> int:
 
 
 def _written_value(invoke: Op) -> Any:
-    """The value that a read returns right after this operation."""
+    """Return the value that this operation leaves in the register."""
     value = invoke.value
     if invoke.f == "delete":
         value = None
@@ -182,9 +182,9 @@ def _written_value(invoke: Op) -> Any:
 
 
 def _divergence(reads: Sequence[_Read]) -> tuple[_Read, _Read] | None:
-    """The first pair, by invocation of the later read, that differs without an explanation."""
-    # Of the reads with one value and node only the first to end is kept: if any of them contradicts a
-    # later read, this one does.
+    """Return the first pair of reads that differ without an explanation, ordered by the later read."""
+    # For each value and node, keep only the read that ended first.  If any of those reads
+    # contradicts a later read, that one does.
     first_reads: dict[tuple[Any, Any], _Read] = {}
     for read in reads:
         for (value, node), earlier in first_reads.items():

@@ -1,17 +1,17 @@
-"""``counter``: a replicated counter; does every node have the sum of all adds at the end?
+"""``counter``: every node of a replicated counter ends up with the sum of all adds.
 
-An add that failed does not count.  An add of unknown outcome may count or not, now or later, so several
-sums can be right, and the checker considers all of them:
+A failed add does not count.  An indeterminate add may take effect at any time or never, so several
+sums can be correct, and the checker considers all of them:
 
     add 5 acknowledged, add 3 and add -4 unknown    ->    1, 4, 5, 8
 
-- ``wrong-sum``: the last read of a node is none of them, although it began ``settle_s`` after the last
-  add and the last heal.
-- ``divergence``: the difference between two such reads is no sum of late adds.
-- ``impossible-sum``: a read, at any time, is outside the sums that the adds begun so far can have.
+- ``wrong-sum``: a node's last read is none of these sums, although it began at least ``settle_s``
+  after the last add and the last heal.
+- ``divergence``: two such reads differ by an amount that indeterminate adds cannot explain.
+- ``impossible-sum``: a read is outside the range that the adds invoked so far can produce.
 
-``stats``: adds, unknown, sum (of those acknowledged), least and most (of the right sums), nodes,
-settle_s.
+``stats`` contains adds, unknown, sum (of the acknowledged adds), least and most (the range of
+correct sums), nodes and settle_s.
 """
 
 from __future__ import annotations
@@ -38,15 +38,15 @@ from splitbrain.history.history import History
 from splitbrain.history.op import Op
 
 _SPAN_MAX: Final = 1 << 22
-"""Sums that lie within this distance of each other are kept as bits."""
+"""If the range of possible sums is at most this wide, they are stored as a bit set."""
 _SUMS_MAX: Final = 1 << 16
-"""Other sums are kept in a set.  If there are more, only the least and the greatest are known."""
+"""The maximum size of a set of sums.  Beyond it, only the minimum and maximum are known."""
 
 Read = tuple[Op, Op]
 
 
 class Sums:
-    """All sums of subsets of the given numbers, the empty subset included.
+    """The sums of all subsets of the given numbers, including the empty subset.
 
     >>> sums = Sums([3, -4])
     >>> [number for number in range(-9, 9) if number in sums]
@@ -61,7 +61,7 @@ class Sums:
         """Bit n is set if ``least + n`` is a sum."""
         self._sums: set[int] | None = None
         if self.most - self.least <= _SPAN_MAX:
-            # Leaving out a negative number adds its opposite to the least sum.
+            # Omitting a negative number adds its absolute value to the minimum sum.
             self._bits = 1
             for number in numbers:
                 self._bits |= self._bits << abs(number)
@@ -75,7 +75,7 @@ class Sums:
 
     @property
     def is_exact(self) -> bool:
-        """False if every number between the least and the greatest sum counts as a sum."""
+        """Whether the sums are known exactly.  If not, every number in their range is accepted."""
         return self._bits is not None or self._sums is not None
 
     def __contains__(self, number: int) -> bool:
@@ -87,14 +87,13 @@ class Sums:
 
 
 class CounterChecker:
-    """At the end every node has the sum of all adds.
+    """At the end, every node has the sum of all adds.
 
     Args:
-        settle_s: seconds that an add may take to reach every node.
-        final: the last reads, if they do not follow from nodes and times.  Each must be a possible sum,
-            but they may differ in the adds of unknown outcome, as in Maelstrom.
-
-    The option ``converge-seconds`` of ``check`` overrides it.
+        settle_s: the number of seconds that an add may take to reach every node.  The option
+            ``converge-seconds`` of ``check`` overrides it.
+        final: the final reads, if they cannot be derived from nodes and times.  Each must return a
+            possible sum, but they may differ by indeterminate adds, as in Maelstrom.
     """
 
     def __init__(self, *, settle_s: float = 0.0, final: FinalReads | None = None) -> None:
@@ -156,7 +155,8 @@ class CounterChecker:
             and any(r[1].value != total for r in last_reads)
         ):
             text = (
-                f"{len(unknown_adds)} adds of unknown outcome have too many sums to enumerate"
+                f"{len(unknown_adds):,} indeterminate adds have too many possible sums to "
+                "enumerate"
             )
             return unknown("budget", text, stats=stats, kernel="counter")
         summary = f"every node had the correct sum at the end; {counted(len(last_reads), 'final read')}"
@@ -167,7 +167,7 @@ class CounterChecker:
     def _last_reads(
         self, history: History, reads: Sequence[Read], add_ends: Sequence[Op], settle_s: float
     ) -> tuple[list[Read], list[Read]]:
-        """Each node's last read after all adds, and the reads that must have the right sum."""
+        """Return each node's last read after all adds, and the reads that must have a correct sum."""
         if self.final is not None:
             last_add = max((end.index for end in add_ends), default=-1)
             indexes = {index for index in self.final.invocations if index > last_add}
@@ -182,7 +182,9 @@ class CounterChecker:
 
 def _require_integer(op: Op) -> None:
     if not isinstance(op.value, int) or isinstance(op.value, bool):
-        raise BadOperation(op, f"a counter holds an integer, not {op.value!r}")
+        raise BadOperation(
+            op, f"the value of a counter operation must be an integer, not {op.value!r}"
+        )
 
 
 def _read_text(read: Read) -> str:
@@ -194,7 +196,7 @@ def _read_text(read: Read) -> str:
 def _impossible_sums(
     adds: Sequence[tuple[Op, Op | None]], reads: Sequence[Read]
 ) -> Iterator[Anomaly]:
-    """Reads outside the sums that the adds begun so far can have."""
+    """Yield the reads outside the range that the adds invoked so far can produce."""
     started_adds = [invoke for invoke, end in adds if end is None or end.type != "fail"]
     i = least = most = 0
     for read in sorted(reads, key=lambda read: read[1].index):

@@ -1,19 +1,20 @@
-"""Durability: every acknowledged write must be in the final reads, whatever the isolation level.
+"""Check that every acknowledged write appears in the final reads, at any isolation level.
 
-Levels without real time, such as serializable, allow a read to miss any write.  A database that loses
-its last commits in a crash satisfies them, because the final reads can be ordered before those commits.
-So a run checks durability separately.
+Levels that ignore real time, such as serializable, allow a read to miss any write.  A database that
+loses its last commits in a crash still satisfies them, because the final reads can be ordered
+before those commits.  A run therefore checks durability separately.
 
-The harness repeats such reads on every node until they stop changing for ``catch_up_s``.  A write that
-is still missing then is
+The harness repeats the final reads on every node until they have not changed for ``catch_up_s``.  A
+write that is still missing then is
 
 - *lost* if no node returns it;
-- *lost* if a node is missing it but returns a write that began after it was acknowledged, because that
+- *lost* if a node is missing it but returns a write that began after it was acknowledged, because
+  that
   node is not simply behind;
-- otherwise on a *lagging* replica, which is no anomaly.
+- otherwise on a *lagging* replica, which is not an anomaly.
 
-If the history ends before the replicas had that much time, the verdict is unknown.  The exception is a
-system of one node that returns a later write, as it has no replica to wait for.
+If the history ends before the replicas have had that much time, the verdict is unknown.  The
+exception is a single-node system that returns a later write, because it has no replica to wait for.
 """
 
 from __future__ import annotations
@@ -44,14 +45,14 @@ from splitbrain.history.op import NEMESIS, Op
 
 
 ANY_VALUE: Final = object()
-"""Stands for the unknown value of a write, such as an increment that timed out."""
+"""A placeholder for a written value that is unknown, such as that of a timed-out increment."""
 
 
 class Write(msgspec.Struct, frozen=True, gc=False):
     """A write to one key that was acknowledged, or whose outcome is unknown.
 
     Attributes:
-        end: the ``ok`` completion; None if the outcome is unknown.
+        end: the ``ok`` completion, or None if the outcome is unknown.
     """
 
     value: Any
@@ -60,7 +61,7 @@ class Write(msgspec.Struct, frozen=True, gc=False):
 
     @property
     def acknowledged_at(self) -> int:
-        """The index of the acknowledgement; above all indexes if there was none."""
+        """The index of the acknowledgment, or a number above all indexes if there was none."""
         return sys.maxsize if self.end is None else self.end.index
 
 
@@ -68,8 +69,8 @@ class KeyHistory(msgspec.Struct, frozen=True):
     """The writes to one key.
 
     Attributes:
-        first_seen: by node and value, the index of the first ``ok`` that wrote or read the value there.
-            It is filled only for data types that set ``tracks_nodes``.
+        first_seen: for each node and value, the index of the first ``ok`` that wrote or read the
+            value on that node.  It is filled only for data types that set ``tracks_nodes``.
     """
 
     writes: list[Write] = []
@@ -87,11 +88,11 @@ class DataType:
     tracks_nodes = False
 
     def missing(self, key: KeyHistory, value: Any) -> Sequence[Write]:
-        """The acknowledged writes that a read of ``value``, made after all writes, is missing."""
+        """Return the acknowledged writes that are missing from a final read of ``value``."""
         raise NotImplementedError
 
     def newest_present(self, key: KeyHistory, value: Any) -> Write | None:
-        """The write that began last among those that the value certainly contains."""
+        """Return the most recently invoked write that ``value`` certainly contains."""
         return None
 
     def describe_loss(self, key: KeyHistory, write: Write, value: Any) -> tuple[str, str]:
@@ -119,9 +120,9 @@ class Register(DataType):
 
     Args:
         initial: the value before the first write.
-        ordered: the system applies writes in real-time order.  Otherwise replicas may accept writes
-            independently and let either one win, and a value is older than a write only if the write's
-            node had already seen that value.
+        ordered: whether the system applies writes in real-time order.  If not, replicas may accept
+            writes independently and let either one win.  A value is then older than a write only if
+            the write's node had already seen that value.
     """
 
     def __init__(self, initial: Any = None, *, ordered: bool = True) -> None:
@@ -130,7 +131,7 @@ class Register(DataType):
 
     def missing(self, key: KeyHistory, value: Any) -> Sequence[Write]:
         sources = [w for w in key.writes if w.value == value or w.value is ANY_VALUE]
-        if value is None:  # no write stores it
+        if value is None:  # no write stores None
             sources = []
         if not sources and value != self._initial:
             return []
@@ -165,9 +166,10 @@ class Counter(Register):
 
 
 class Balance(DataType):
-    """A sum: each write adds an integer, which may be negative.
+    """A sum to which each write adds an integer, which may be negative.
 
-    The sum does not identify the missing writes, so the last acknowledged one stands for them.
+    The sum does not reveal which writes are missing, so the last acknowledged write is reported in
+    their place.
     """
 
     def __init__(self, opening: int) -> None:
@@ -220,11 +222,13 @@ class Durability(msgspec.Struct, frozen=True, kw_only=True):
     """How to check the durability of a workload.
 
     Attributes:
-        accesses: the reads and writes of an invocation or an ``ok`` completion.
-        catch_up_s: how long replicas may take to show a write once nothing else changes.
-        every_node: read each key on every node, even if the first node returned all its writes.
-        final_ext: the ``ext`` that marks final reads; None: all reads after the last write count.
-        name_key: a key as text, such as "key 3".
+        accesses: returns the reads and writes of an invocation or an ``ok`` completion.
+        catch_up_s: how long a replica may make no progress before its missing writes count as lost.
+        every_node: whether to read each key on every node, even if the first node returned all
+            writes.
+        final_ext: the ``ext`` that marks final reads.  If None, all reads after the last write
+            count.
+        name_key: formats a key for messages, such as "key 3".
     """
 
     data_type: DataType
@@ -239,9 +243,9 @@ class FinalRead(msgspec.Struct, frozen=True):
     """The last read of a key on one node.
 
     Attributes:
-        missing: the acknowledged writes that the value is missing.
-        since_ns: when the node last returned a value for this key that it had not returned before.
-        values: all values that it has returned in final reads.
+        missing: the acknowledged writes that are missing from the value.
+        since_ns: when the node last returned a new value for this key.
+        values: all values that the node has returned for this key in final reads.
     """
 
     invoke: Op
@@ -253,14 +257,14 @@ class FinalRead(msgspec.Struct, frozen=True):
 
 
 class Ledger:
-    """Follows a history, one event at a time.
+    """Tracks the writes and final reads of a history, one event at a time.
 
     Attributes:
         keys: the writes to each key.
         nodes: the nodes that clients used.
-        reads: by key and node, the last read that began after all faults and writes.
+        reads: for each key and node, the last read that began after all faults and writes.
         newest_present: for each node, the newest write that its final reads contain.
-        progress_ns: when a final read last returned something new.
+        progress_ns: when a final read last returned a new value.
     """
 
     def __init__(self, durability: Durability) -> None:
@@ -325,7 +329,7 @@ class Ledger:
             self.newest_present[node] = present
 
     def unread_keys(self) -> list[Any]:
-        """The keys that have an acknowledged write, but no final read."""
+        """Return the keys that have an acknowledged write but no final read."""
         return [
             key
             for key, history in self.keys.items()
@@ -333,7 +337,7 @@ class Ledger:
         ]
 
     def reads_to_repeat(self) -> Iterator[tuple[str | None, Op]]:
-        """The final reads that are still needed, each with the node to send it to."""
+        """Yield the final reads that are still needed, each with the node to send it to."""
         planned: set[tuple[str | None, Any]] = set()
         for key, reads in self.reads.items():
             if not (self.durability.every_node or any(r.missing for r in reads.values())):
@@ -347,12 +351,12 @@ class Ledger:
 
 
 def count_missing(history: History, data_type: DataType) -> int:
-    """How many writes were acknowledged before the last read of their key, which is missing them.
+    """Count the writes that are missing from a key's last read, although acknowledged before it.
 
     The operations must be well-formed transactions of micro-operations.
 
-    A file does not show when faults were healed, or whether replicas had time to catch up.  So the
-    count is reported beside the verdict, and does not change it.
+    A file does not record when faults were healed, or whether replicas had time to catch up.  The
+    count is therefore reported next to the verdict and does not change it.
     """
     keys: dict[Any, KeyHistory] = {}
     last_reads: dict[Any, tuple[Op, Any]] = {}
@@ -387,7 +391,7 @@ class _MissingWrite(NamedTuple):
     """An acknowledged write, and the final read that best shows that it is missing.
 
     Attributes:
-        present_on: the nodes whose final reads contain it.
+        present_on: the nodes whose final reads contain the write.
     """
 
     status: Literal["lost", "lagging", "undecided"]
@@ -487,7 +491,7 @@ def _missing_writes(ledger: Ledger) -> Iterator[_MissingWrite]:
 
 
 def _classify(ledger: Ledger, key: Any, write: Write, reads: list[FinalRead]) -> _MissingWrite:
-    """Decide what became of a write, given the final reads that are missing it."""
+    """Classify a write as lost, lagging or undecided, given the final reads that miss it."""
     catch_up_ns = ledger.durability.catch_up_s * 1e9
     missing_on = {read.invoke.node for read in reads}
     present_on = [node for node in ledger.reads[key] if node not in missing_on]

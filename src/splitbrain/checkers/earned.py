@@ -1,20 +1,22 @@
-"""Did the run test anything?  A verdict of *valid* has to be earned.
+"""Check that a run tested enough to earn a valid verdict.
 
-A run in which nothing succeeded, no fault took effect, or the system never recovered proves nothing.
-Its verdict is ``unknown`` with the reason:
+A run proves nothing if no operation succeeded, no fault took effect, or the system never recovered.
+Its verdict is then unknown, with one of these reasons:
 
-- ``vacuous``: a kind of operation never succeeded;
-- ``refused``: fewer than 90 % of the operations outside fault bands were answered;
-- ``no-effect``: a requested kind of fault was never proven effective, or more than a fifth of its
-  unmasked applications lack proof; or a scheduled fault never came, or was observed to have no
-  effect; or operations succeeded that only a paused node can have served.  With ``--nemesis all`` one
-  effective fault is enough; the result lists the kinds that were not proven;
-- ``no-progress``: a worker had no success after the last heal;
-- ``no-answer``: a client neither answered nor gave up within the harness's own limit, which is several
-  times as long as the client's own.  Only asked where the run must show that the system recovers;
-- ``unfinished``: the run was cut short.
+- ``vacuous``: some kind of operation never succeeded.
+- ``refused``: fewer than 90% of the operations outside fault intervals got a response.
+- ``no-effect``: a requested fault was never proven effective, or more than a fifth of its unmasked
+  injections have no proof of effect.  This also applies if a scheduled fault was never injected or
+      was
+  observed to have no effect, and if operations succeeded that only a paused node can have served.
+  With ``--nemesis all``, one effective fault is enough, and the result lists the unproven ones.
+- ``no-progress``: some worker had no success after the last heal.
+- ``no-answer``: an operation neither completed nor timed out within the harness's limit, which is
+  several times the client's timeout.  This is checked only if the run must show that the system
+  recovers.
+- ``unfinished``: the run ended early.
 
-The checker reads nothing but the history.  The ``Expectation`` says what was requested.
+The checker reads only the history.  An ``Expectation`` describes what was requested.
 """
 
 from __future__ import annotations
@@ -49,37 +51,38 @@ from splitbrain.history.history import History
 from splitbrain.history.op import NEMESIS, Op
 
 OVERDUE: Final = "timeout: no answer within the harness's own limit"
-"""The error of an operation that the harness ended, because the client did not."""
+"""The error of an operation that the harness aborted.  Stored histories contain this exact text."""
 
 _VARIABLE_PARTS = re.compile(r"'[^']*'|\"[^\"]*\"|\d+")
-"""The parts that may differ between messages of the same error."""
+"""The parts of a message that can differ between occurrences of the same error."""
 
 
 class Expectation(msgspec.Struct, frozen=True, kw_only=True):
-    """What a run must show to earn the verdict valid; every threshold is an option.
+    """What a run must demonstrate to earn a valid verdict.  Every threshold is an option.
 
     Attributes:
-        functions: client operations, each of which must succeed at least once.
-        answers: error codes of ``fail`` that count as answers, not as refusals.
+        functions: the client operations that must each succeed at least once.
+        answers: the error codes of ``fail`` completions that count as regular responses.
         faults: the requested fault packages.
-        required: those that must each be proven effective; None: all.
-        awaited: faults that request an action of the system, such as a leader transfer, which may
-            happen only after the end of the run.
-        scheduled: the faults of a schedule.  A schedule may have no time for proofs, so these must
-            come, and no observation may show that they had no effect.
-        left_out: number of scheduled faults, by kind, that the user allowed the run to leave out.
-        packages: fault -> the package that it belongs to, where the names differ.
-        recovery_s: time that the system may take to recover after a heal.
-        answered_share: of the operations outside fault bands.
-        unproven_share: of a fault's unmasked applications that may lack proof.
-        concurrency: number of workers; a process modulo this is its worker.
-        workers: those that must succeed after the last heal; None: all.
-        ends: each operation must end by itself.
-        nodes: names of the testbed's nodes.
-        bound: only the node that an operation names can serve it.
-        waves: faults overlapped on purpose, so that some hide others.  Then the share that may lack
-            proof is that of all faults together, and up to a quarter of the kinds may never have been
-            visible; the result lists these.
+        required: the faults that must each be proven effective, or None for all.
+        awaited: the faults that ask the system to act, such as a leader transfer.  The action may
+            happen only after the run has ended.
+        scheduled: the faults of a schedule.  A schedule may leave no time for proofs, so these
+            faults only have to be injected and not be observed to have no effect.
+        left_out: the number of scheduled faults, by kind, that the user allowed the run to skip.
+        packages: maps a fault to its package, if their names differ.
+        recovery_s: the time that the system may take to recover after a heal.
+        answered_share: the fraction of operations outside fault intervals that must get a response.
+        unproven_share: the fraction of a fault's unmasked injections that may have no proof of
+            effect.
+        concurrency: the number of workers.  A process belongs to worker ``process % concurrency``.
+        workers: the workers that must succeed after the last heal, or None for all.
+        ends: whether every operation must complete or time out without the harness aborting it.
+        nodes: the names of the testbed's nodes.
+        bound: whether an operation can be served only by the node that it names.
+        waves: whether faults overlapped on purpose, so that some mask others.  ``unproven_share``
+            then applies to all faults together, and up to a quarter of the kinds may never have
+            been observed.  The result lists those kinds.
     """
 
     functions: tuple[str, ...] = ()
@@ -102,11 +105,11 @@ class Expectation(msgspec.Struct, frozen=True, kw_only=True):
 
 
 Problems = Iterator[tuple[str, str]]
-"""Reasons for the verdict unknown, each with a sentence."""
+"""Reasons for an unknown verdict, each with its summary."""
 
 
 class Earned:
-    """The run tested something: successes, effective faults, progress."""
+    """The run had successful operations, effective faults, and progress after the last heal."""
 
     def __init__(self, expectation: Expectation) -> None:
         self._expectation = expectation
@@ -114,7 +117,7 @@ class Earned:
         self._required = expectation.faults if required is None else required
 
     def check(self, history: History, options: Mapping[str, Any], budget: Budget) -> Result:
-        """Valid if the run earned it, else unknown with the first reason that applies."""
+        """Return valid if the run earned it, or else unknown with the first reason that applies."""
         expect = self._expectation
         pauses = disproved_pauses(history, expect.nodes, bound=expect.bound)
         disproved_ids = {pause.id for pause in pauses}
@@ -151,15 +154,14 @@ class Earned:
         ]
         if share < expect.answered_share:
             text = (
-                f"outside fault bands only {share:.1%} of {stats['asked_outside_bands']} operations "
-                f"were answered, at least {expect.answered_share:.0%} are required "
-                f"(--option answered-share)"
+                f"only {share:.1%} of the operations outside fault intervals got a response, "
+                f"but {expect.answered_share:.0%} are required"
             )
             problems.append(("refused", text))
         if not problems:
-            summary = f"earned: {share:.1%} of operations outside fault bands were answered"
+            summary = f"{share:.1%} of the operations outside fault intervals got a response"
             if expect.left_out:
-                summary += f" (scheduled faults left out: {sum(expect.left_out.values())})"
+                summary += f" (scheduled faults skipped: {sum(expect.left_out.values())})"
             return Result(verdict=VALID, summary=summary, stats=stats)
         reason, summary = problems[0]
         stats["problems"] = shorten_times([f"{word}: {text}" for word, text in problems])
@@ -168,10 +170,10 @@ class Earned:
     def _answered_share(
         self, history: History, bands: Sequence[Band]
     ) -> tuple[float, dict[str, Any]]:
-        """The share of operations outside fault bands that were answered, and the figures behind it."""
+        """Return the fraction of operations outside fault intervals that got a response, and stats."""
         end_ns = history[-1].time_ns if len(history) else 0
         spans = merge(bands, recovery_ns=int(self._expectation.recovery_s * 1e9), end_ns=end_ns)
-        # The rate is that of the main phase; before it nodes start, and clients send nothing.
+        # The rate covers only the main phase.  Before it, nodes are starting and clients are idle.
         marks = phase_marks(history)
         main_begin_ns, main_end_ns = marks.get("main", 0), marks.get("heal", end_ns)
         answered = attempted = ok_outside = 0
@@ -199,15 +201,15 @@ class Earned:
         }
 
     def _completeness_problems(self, history: History) -> Problems:
-        """Whether the run was cut short, or a function never succeeded."""
+        """Report a run that ended early, and functions that never succeeded."""
         phases = (value_of(op) for op in reversed(history) if op.f == "phase")
         end = next((value for value in phases if value.get("phase") == "end"), None)
         if end is None:
-            yield "unfinished", "the run was cut short: its history has no end"
+            yield "unfinished", "the run ended early: its history has no end marker"
         elif end.get("error"):
-            yield "unfinished", f"the run was ended by {end['error']}"
+            yield "unfinished", f"the run was aborted by an error: {end['error']}"
         elif end.get("interrupted"):
-            yield "unfinished", "the run was interrupted before its end"
+            yield "unfinished", "the run was interrupted"
         succeeded = {op.f for op in history if op.type == "ok"}
         failed_functions = [f for f in self._expectation.functions if f not in succeeded]
         if failed_functions:
@@ -227,16 +229,19 @@ class Earned:
             if name in hidden_kinds:
                 continue
             if counts is None:
-                text = f"the fault {name} never came: the test was too short for all its faults"
+                text = (
+                    f"the {name} fault was never injected: the run was too short to inject "
+                    "every fault"
+                )
                 yield "no-effect", text
             elif not counts["effective"]:
                 why = _likely_reason(self._applications_of(name, bands))
-                yield "no-effect", f"the fault {name} was never shown to take effect{why}"
+                yield "no-effect", f"the {name} fault had no confirmed effect{why}"
             elif not expect.waves:
                 yield from self._proof_problems([counts], name)
         if expect.waves:
             yield from self._proof_problems(
-                [faults[n] for n in required if n in faults], "all faults"
+                [faults[n] for n in required if n in faults], "fault"
             )
         if len(required) < len(expect.faults):
             yield from self._overall_effect_problems(bands)
@@ -245,34 +250,38 @@ class Earned:
         unmasked = sum(row["applied"] - row["masked"] for row in counts)
         no_effect = sum(row["no_effect"] for row in counts)
         if no_effect > self._expectation.unproven_share * unmasked:
-            yield "no-effect", f"{no_effect} of {unmasked} applications of {name} lack proof"
+            yield (
+                "no-effect",
+                f"{no_effect} of {unmasked} {name} injections had no confirmed effect",
+            )
 
     def _overall_effect_problems(self, bands: Sequence[Band]) -> Problems:
-        """Whether all faults together had too little effect, if not each of them is required."""
+        """Report faults that had too little effect overall, when they are not all required."""
         names, awaited = self._expectation.faults, self._expectation.awaited
         applications = [band for name in names for band in self._applications_of(name, bands)]
         effects = Counter(map(_effect, applications))
         denied = [b for b in applications if _effect(b) == "denied" and b.fault not in awaited]
-        judged_count = effects["effective"] + len(denied)
+        observed_count = effects["effective"] + len(denied)
         if not effects["effective"]:
             why = (
                 _likely_reason(applications)
                 if applications
-                else ": the test was too short for any"
+                else ": the run was too short to inject any"
             )
-            yield "no-effect", f"none of {len(names)} faults was shown to take effect{why}"
-        elif len(denied) > self._expectation.unproven_share * judged_count:
+            yield "no-effect", f"none of the {len(names)} faults had a confirmed effect{why}"
+        elif len(denied) > self._expectation.unproven_share * observed_count:
             text = (
-                f"{len(denied)} of {judged_count} faults were observed to have no effect"
+                f"{len(denied)} of {observed_count} faults were observed to have no effect"
                 f"{_likely_reason(denied)}"
             )
             yield "no-effect", text
 
     def _hidden_kinds(self, bands: Sequence[Band]) -> list[str]:
-        """Required kinds of which nothing was visible, if faults came in waves and these kinds are few.
+        """Return the required kinds that were never observed, if waves of faults excuse that.
 
-        Each time another fault affected their targets, or there was nothing to observe: too few
-        messages, no leadership that could move.
+        Every injection of such a kind was masked by another fault on the same targets, or had
+        nothing to affect, such as too few messages or no leadership that could move.  At most a
+        quarter of the kinds are excused.
         """
         names = self._required
         effects = {
@@ -283,7 +292,7 @@ class Earned:
         return kinds if self._expectation.waves and len(kinds) * 4 <= len(names) else []
 
     def _unproven_kinds(self, bands: Sequence[Band]) -> Mapping[str, str]:
-        """The kinds that were not required and not proven effective, each with the reason."""
+        """Return the optional kinds that were not proven effective, each with the reason."""
         reasons = {}
         for name in self._expectation.faults:
             applications = self._applications_of(name, bands)
@@ -291,17 +300,17 @@ class Earned:
             if name not in self._required and "effective" not in effects:
                 is_masked = effects == {"masked"}
                 why = (
-                    "hidden by other faults"
+                    "masked by other faults"
                     if is_masked
                     else _likely_reason(applications).removeprefix(": ")
                 )
                 reasons[name] = (
-                    (why or "nothing was seen of it") if applications else "never came"
+                    (why or "no effect was observed") if applications else "never injected"
                 )
         return reasons
 
     def _applications_of(self, name: str, bands: Sequence[Band]) -> list[Band]:
-        """The applications of a fault, or of all faults of a package."""
+        """Return the injections of a fault, or of all faults in a package."""
         packages = self._expectation.packages
         return [band for band in bands if name in (band.fault, packages.get(band.fault))]
 
@@ -312,14 +321,17 @@ class Earned:
             if name in self._expectation.faults:
                 continue
             if not applications:
-                yield "no-effect", f"the scheduled fault {name} never came"
+                yield "no-effect", f"the scheduled {name} fault was never injected"
             elif all(band.missed for band in applications):
-                text = f"the scheduled fault {name} never struck{_likely_reason(applications)}"
+                text = (
+                    f"the scheduled {name} fault was never "
+                    f"triggered{_likely_reason(applications)}"
+                )
                 yield "no-effect", text
             elif "denied" in effects and "effective" not in effects:
                 text = (
-                    f"the scheduled fault {name} was observed to have no effect"
-                    f"{_likely_reason(applications)}"
+                    f"the scheduled {name} fault was observed to have no "
+                    f"effect{_likely_reason(applications)}"
                 )
                 yield "no-effect", text
 
@@ -336,24 +348,29 @@ class Earned:
         expected_workers = range(concurrency) if workers is None else workers
         missing = sorted(set(expected_workers) - successful_workers)
         if missing:
-            names = ", ".join(map(str, missing))
-            yield "no-progress", f"after the last heal no operation of worker {names} succeeded"
+            workers_text = (
+                f"{'workers' if missing[1:] else 'worker'} {', '.join(map(str, missing))}"
+            )
+            yield (
+                "no-progress",
+                f"{workers_text} had no successful operation after the last heal",
+            )
 
 
 def _overdue_problems(history: History, bands: Sequence[Band]) -> Problems:
-    """Whether the harness had to end an operation of a client that no fault had paused."""
+    """Report operations that the harness had to abort, unless a fault paused clients."""
     if any(band.fault == "client-pause" for band in bands):
         return
     overdue = [(op, end) for op, end in history.invocations() if end and end.error == OVERDUE]
     for op, _ in overdue[:1]:
-        more = f", nor did {len(overdue) - 1} more" if overdue[1:] else ""
-        yield "no-answer", f"{op.f} at {when(op)} never ended{more}"
+        more = f", and neither did {len(overdue) - 1} more" if overdue[1:] else ""
+        yield "no-answer", f"the {op.f} invoked at {when(op)} never completed{more}"
 
 
 def _power_problems(history: History, losses: Sequence[Band]) -> Sequence[tuple[str, str]]:
-    """A node that has served nobody since a loss of power, with the reason from its log.
+    """Report a node that has served no operation since a power loss, with the reason from its log.
 
-    That is no anomaly yet: the node may still be recovering.
+    This is not an anomaly, because the node may still be recovering.
     """
     end = next((value_of(op) for op in reversed(history) if op.f == "phase"), {})
     served_ns = {op.node: op.time_ns for op in history if op.type == "ok"}
@@ -363,8 +380,8 @@ def _power_problems(history: History, losses: Sequence[Band]) -> Sequence[tuple[
             if is_target and served_ns.get(node, 0) < (band.end_ns or band.begin_ns):
                 why = fatal_line(log) or (log[-1] if log else "nothing")
                 text = (
-                    f"{node} has served nobody since its loss of power at {band.begin_ns / 1e9:.3f} s "
-                    f"(--option recovery-seconds gives it more time); its log says: {why}"
+                    f"{node} has served no operation since its power loss at "
+                    f"{band.begin_ns / 1e9:.3f} s; its log shows: {why}"
                 )
                 return [("no-progress", text)]
     return []
@@ -373,18 +390,19 @@ def _power_problems(history: History, losses: Sequence[Band]) -> Sequence[tuple[
 def _pause_problems(pauses: Sequence[Pause]) -> Problems:
     for pause in pauses[:1]:
         text = (
-            f"the fault pause did not stop {' and '.join(sorted(pause.nodes))}: operations began and "
-            f"succeeded during {pause.id} ({len(pause.served)}, the first at {when(pause.served[0])})"
+            f"the pause fault did not stop {' and '.join(sorted(pause.nodes))}: "
+            f"{len(pause.served)} of the operations invoked during {pause.id} succeeded "
+            f"before it ended, starting at {when(pause.served[0])}"
         )
         if len(pauses) > 1:
-            text += f" and during {len(pauses) - 1} more"
+            text += f"; the same happened during {len(pauses) - 1} more"
         yield "no-effect", text
 
 
 def _application_counts(
     bands: Sequence[Band], packages: Mapping[str, str]
 ) -> dict[str, dict[str, int]]:
-    """For each package of faults the number of applications, and how many were proven or masked."""
+    """Count the injections of each fault package, and how many were proven or masked."""
     counts: dict[str, dict[str, int]] = {}
     for band in bands:
         name, effect = packages.get(band.fault, band.fault), _effect(band)
@@ -396,11 +414,12 @@ def _application_counts(
 
 
 def _effect(band: Band) -> str:
-    """``effective``, ``denied``, ``masked`` or ``unproven``.
+    """Classify a fault as ``effective``, ``denied``, ``masked`` or ``unproven``.
 
-    A fault is effective if one observation shows it and none disproves it, and masked if another fault
-    hid it from all observations.  An observation that could not be made (``effective`` null) counts for
-    nothing.  A fault whose start failed is denied, whatever it did by then.
+    A fault is effective if one observation confirms it and none disproves it.  It is masked if
+    another fault hid it from all observations.  An observation that could not be made
+    (``effective`` is null) is ignored.  A fault whose start failed is denied, whatever it had done
+    by then.
     """
     proofs = observations(band)
     effects = [proof.get("effective") for proof in proofs if not proof.get("masked")]
@@ -412,7 +431,7 @@ def _effect(band: Band) -> str:
 
 
 def _most_common_error(history: History, f: str) -> str:
-    """The most frequent error of a function that never succeeded."""
+    """Describe the most frequent error of a function that never succeeded."""
     errors = [
         str((op.ext or {}).get(MISTAKE) or op.error)
         for op in history
@@ -422,22 +441,22 @@ def _most_common_error(history: History, f: str) -> str:
         return ""
     kinds = [_VARIABLE_PARTS.sub("", error) for error in errors]
     ((kind, count),) = Counter(kinds).most_common(1)
-    return f": {errors[kinds.index(kind)]} ({count} of {len(errors)} calls of {f})"
+    return f": {count} of {len(errors)} {f} errors were {errors[kinds.index(kind)]}"
 
 
 def _likely_reason(bands: Sequence[Band]) -> str:
-    """Why these applications of one fault probably had no effect; empty if nothing shows it."""
+    """Return the likely reason why these injections had no effect, or "" if there is no clue."""
     for band in bands:
         if band.error is not None:
-            return f": its start ended in {band.error}"
+            return f": the injection failed with {band.error}"
     if bands and all(band.missed for band in bands):
-        return ": the moment that it waited for never came"
+        return ": its trigger point was never reached"
     if bands and all((band.value.get("parameters") or {}).get("cut") == [] for band in bands):
-        return ": there was no link to cut, which takes at least two nodes"
+        return ": there was no link to cut, because a partition needs at least two nodes"
     if any(band.stop_value.get("proof") and not observations(band) for band in bands):
         return (
-            ": its start observed nothing, and a stop observes only the heal, unless its proof says "
-            "throughout=True"
+            ": its start returned no proof of effect, and a proof from its stop counts only "
+            "if it sets throughout=True"
         )
     is_idle = all(
         proof.get("masked") == IDLENESS for band in bands for proof in observations(band)
@@ -453,7 +472,7 @@ def _likely_reason(bands: Sequence[Band]) -> str:
 
 
 def _leader_stats(bands: Sequence[Band], nodes: Sequence[str]) -> dict[str, int]:
-    """How often faults hit the current leader, and how often they cut it off from the majority."""
+    """Count the faults that hit the current leader, and those that partitioned it from a majority."""
     leader_hits = leader_cut_off = 0
     for band in bands:
         parameters = band.value.get("parameters") or {}
@@ -472,10 +491,10 @@ class Pause(msgspec.Struct, frozen=True):
     """A proven pause, and the operations that disprove it.
 
     Attributes:
-        nodes: those that the proof shows as stopped.
-        begin: index of the event with the proof.
-        end: index of the next event of the nemesis.
-        served: invocations of operations that succeeded in between.
+        nodes: the nodes that the proof shows as stopped.
+        begin: the index of the event with the proof.
+        end: the index of the next nemesis event.
+        served: the invocations of operations that succeeded between those two events.
     """
 
     id: str
@@ -486,18 +505,19 @@ class Pause(msgspec.Struct, frozen=True):
 
 
 def disproved_pauses(history: History, nodes: Sequence[str], *, bound: bool) -> Sequence[Pause]:
-    """The proven pauses that operations of clients disprove.
+    """Return the proven pauses that client operations contradict.
 
-    The kernel proves a pause: it shows all processes of the node as stopped.  An operation that was
-    invoked after that and succeeded before the next event of the nemesis disproves it, if no other
-    node can have served it: all nodes were paused, or its client talks to a paused node only.
+    A pause is proven when the kernel reports all of the node's processes as stopped.  An operation
+    disproves it if it was invoked after that, succeeded before the next nemesis event, and cannot
+    have been served by another node.  That is the case if all nodes were paused, or if its client
+    is connected only to a paused node.
 
         invoke start-pause  completion, proven   invoke read   ok read   invoke stop-pause
                                      |<------------- no replies -------------->|
 
     Args:
         nodes: all nodes of the testbed.
-        bound: a client is served by the node that its operations name, and by no other.
+        bound: whether an operation can be served only by the node that it names.
     """
     pauses = list(_proven_pauses(history))
     begins = [pause.begin for pause in pauses]

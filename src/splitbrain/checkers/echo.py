@@ -1,4 +1,4 @@
-"""``echo``: does every reply equal its request?  Any other reply is a ``wrong-echo``."""
+"""``echo``: every reply must equal its request.  Any other reply is a ``wrong-echo``."""
 
 from __future__ import annotations
 

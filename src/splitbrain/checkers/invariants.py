@@ -1,7 +1,8 @@
-"""A simulated system broke an invariant of its own protocol, such as one leader in each term.
+"""Report violations of a simulated system's own invariants, such as one leader per term.
 
-The harness records the first violation of each invariant as an event of the nemesis's process: f
-``invariant-broken``, type info, value {"invariant": name, "text": sentence, "nodes": [names]}.
+The harness records the first violation of each invariant as a nemesis event with f
+``invariant-broken``, type info, and the value {"invariant": name, "text": sentence, "nodes":
+[names]}.
 """
 
 from __future__ import annotations
@@ -21,19 +22,19 @@ BROKEN: Final = "invariant-broken"
 
 
 class InvariantChecker:
-    """The simulator saw no invariant broken."""
+    """The simulator detected no invariant violation."""
 
     def check(self, history: History, options: Mapping[str, Any], budget: Budget) -> Result:
         anomalies = tuple(
             _anomaly(op) for op in history if op.process == NEMESIS and op.f == BROKEN
         )
         if not anomalies:
-            return Result(verdict=VALID, summary="no invariant was broken")
+            return Result(verdict=VALID, summary="no invariant was violated")
         return Result(verdict=INVALID, summary=anomalies[0].explanation, anomalies=anomalies)
 
 
 def breaks_invariants(history: History) -> bool:
-    """Whether a history has anything for this checker: most systems declare no invariants."""
+    """Return whether the history records an invariant violation.  Most systems declare none."""
     return any(op.f == BROKEN for op in history if op.process == NEMESIS)
 
 

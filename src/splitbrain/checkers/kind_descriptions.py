@@ -463,7 +463,7 @@ UNKNOWN_REASONS: Final[Mapping[str, UnknownReason]] = {
     "budget": UnknownReason(
         "the checker ran out of time or memory",
         "raise `--option check-seconds`, or recheck this run with `splitbrain check "
-        "--budget-seconds`; a lower `--concurrency` makes histories easier to check",
+        "--budget-seconds`",
         "raise `--budget-seconds`, or record a history with fewer concurrent operations per key",
     ),
     "vacuous": UnknownReason(

@@ -1,8 +1,9 @@
-"""The kinds of anomalies: their ranks, with the kind nearest to the bug first, and their old names.
+"""The ranking of anomaly kinds by their closeness to the root cause, and their former names.
 
-One bug of a system causes anomalies of many kinds.  A transaction that was committed in part makes
-reads fractured, sums wrong and orders cyclic.  So the kinds are grouped: each group may cause those
-after it, and hardly ever those before it.  Within a group the anomaly that became visible first leads.
+One bug causes anomalies of many kinds.  For example, a partially committed transaction leads to
+fractured reads, wrong totals and dependency cycles.  The kinds are therefore grouped so that each
+group can cause the groups after it, but hardly ever those before it.  Within a group, the anomaly
+that became visible first is listed first.
 
     >>> rank("torn-commit") < rank("wrong-total"), rank("lost-write") < rank("stale-read")
     (True, True)
@@ -17,72 +18,72 @@ from typing import Final
 
 NODE_CRASH: Final = "node-crash"
 NODE_INVARIANTS: Final = "node-invariants"
-"""The checker that reports the invariants which a simulated system declares and checks itself."""
+"""The checker that reports violations of the invariants that a simulated system declares."""
 REPLICAS: Final = "replicas"
-"""The operation that ``--check replicas`` adds to a workload, and its checker."""
+"""The name of the operation that ``--check replicas`` adds to a workload, and of its checker."""
 NOT_RECOVERED: Final = "not-recovered"
-"""The reason of that checker's unknown verdict if some replicas did not recover."""
+"""The reason that the ``replicas`` checker reports if some replicas did not recover."""
 
 _PLUGIN_KINDS: Final = "any kind of a plugin"
 _INVARIANT_KINDS: Final = "any other kind of node-invariants"
 
 _ORDER: Final[tuple[tuple[str, ...], ...]] = (
-    # Timestamps were given twice, or out of order.  Every commit is built on them.
+    # Timestamps were issued twice or out of order.  Every commit depends on them.
     ("timestamp-order",),
-    # The stores' own records contradict each other.  Clients see that as any of the kinds below.
+    # The stores' own records contradict each other.  Clients can see this as any kind below.
     ("torn-commit", "half-transaction", "committed-and-rolled-back", "two-locks"),
-    # Something took effect although its client was told that it failed, or although it was never
-    # committed.  Whatever is built on it is wrong, and what it overwrites looks lost.
+    # A write took effect although it was reported as failed or was never committed.  Anything based
+    # on it is wrong, and whatever it overwrote looks lost.
     (
         "failed-write-visible", "ghost-commit", "foreign-commit", "aborted-read", "dirty-update",
         "intermediate-read", "G1a", "G1b",
     ),
-    # A write took effect twice, or nobody wrote what is there.  A write that comes back buries newer
-    # ones, which look lost, too.
+    # A write took effect twice, or a value was never written.  A repeated write also hides newer
+    # ones, which then look lost.
     (
         "write-applied-twice", "duplicate-element", "duplicate-elements", "garbage-read",
         "phantom-element", "value-missing",
     ),
-    # Acknowledged data are lost.  Each read that should see them is stale.
+    # Acknowledged data is lost.  Every read that should return it is stale.
     (
         "lost-table", "lost-write", "lost-element", "missing-element", "incompatible-order",
         "offset-conflict",
     ),
-    # A transaction got a wrong commit timestamp.  That changes snapshots that were read before, and
-    # hides conflicts.
+    # A transaction got a wrong commit timestamp.  This changes snapshots that were already read,
+    # and hides conflicts.
     (
         "commit-below-read", "commit-ts-too-early", "duplicate-commit-ts", "commit-order",
         "commit-ts-mistold",
     ),
-    # Two clients did what only one of them may do.  One update is missing from every later sum.
+    # Two clients both did something that only one may do.  Every later sum is missing one update.
     (
         "lost-update", "write-overlap", "insert-over-value", "two-holders", "duplicate-id",
         "duplicate-value",
     ),
-    # Replicas differ permanently.  Reads from one of them are stale, or go back in time.
+    # Replicas differ permanently.  Reads from one of them are stale or go back in time.
     ("replicas-differ", "replica-divergence", "divergence"),
-    # A read at the wrong time, or of several snapshots: the data themselves may be right.
+    # A read used the wrong snapshot, or several snapshots.  The stored data may be correct.
     (
         "future-read", "fractured-read", "internal", "snapshot-changed", "version-changed",
         "non-repeatable-read", "stale-snapshot", "stale-read", "stale-element",
         "stale-beyond-bound", "value-went-back", "value-order", "version-order", "out-of-order",
         "wrong-offset", "wrong-echo", "lock-left",
     ),
-    # Plug-ins check promises that only their authors know.
+    # Plugins check their own guarantees, whose relation to the other kinds is unknown.
     (_PLUGIN_KINDS,),
-    # Transactions that cannot be put in order.  Each of them may look right.  The cause is a lack of
+    # Transactions cannot be ordered, although each may look correct alone.  The cause is missing
     # isolation, or any of the above.
     (
         "write-skew", "long-fork", "phantom", "causality-violation", "cyclic-versions",
         "G-monotonic", "G0", "G1c", "G-single", "G-nonadjacent", "G2-item", "not-serializable",
         "not-linearizable",
     ),
-    # Sums are wrong after any bug, and do not show which it was.
+    # Any bug can make a sum wrong, so these kinds do not point to a cause.
     ("wrong-total", "negative-balance", "wrong-accounts", "wrong-sum", "impossible-sum"),
-    # Nodes contradict each other.  Anomalies that clients saw come first.
+    # Nodes contradict each other.  Anomalies that clients observed are listed first.
     (_INVARIANT_KINDS,),
-    # These break no promise about data.  But the first crash is listed next to the leading anomaly,
-    # which it may have caused: see ``verdict.sort_anomalies``.
+    # These violate no guarantee about data.  The first crash is still listed next to the leading
+    # anomaly, which it may have caused.  See ``verdict.sort_anomalies``.
     (NODE_CRASH, "unhandled-error"),
 )  # fmt: skip
 
@@ -90,10 +91,10 @@ _RANKS: Final = {kind: position for position, kinds in enumerate(_ORDER) for kin
 
 
 def rank(kind: str, invariants: Collection[str] = ()) -> int:
-    """The position of a kind's group; 0 is nearest to the bug.
+    """Return the position of a kind's group, where 0 is closest to the root cause.
 
-    ``invariants`` are the kinds that the checker ``node-invariants`` reported.  The suffixes
-    ``-process`` and ``-realtime``, which name the order that closes a cycle, make no difference.
+    ``invariants`` are the kinds that the ``node-invariants`` checker reported.  The suffixes
+    ``-process`` and ``-realtime``, which name the order that closes a cycle, are ignored.
     """
     base_kind = str(kind).removesuffix("-process").removesuffix("-realtime")
     return _RANKS.get(
@@ -102,7 +103,7 @@ def rank(kind: str, invariants: Collection[str] = ()) -> int:
 
 
 def is_ranked(kind: str) -> bool:
-    """Whether a kind has a rank of its own, unlike the kinds that plugins and systems declare."""
+    """Return whether a kind is ranked explicitly, unlike those that plugins and systems declare."""
     return kind in _RANKS
 
 
@@ -118,11 +119,11 @@ _NEW_KINDS: Final[Mapping[str, frozenset[str]]] = {
     "commit-order": frozenset({"duplicate-commit-ts", "lost-update", "write-overlap"}),
     "commit-not-durable": frozenset({"lost-write", "half-transaction"}),
 }
-"""For an old name, which drill files may still use, the current kinds that it also covered."""
+"""Maps each former name, which drill files may still use, to the current kinds that it covered."""
 
 
 def matches_expected(expected: Collection[str], observed: Collection[str]) -> bool:
-    """Whether an observed kind is among the expected ones, by its current or its old name.
+    """Return whether any observed kind is expected, under its current or its former name.
 
     >>> matches_expected(["phantom-read"], ["garbage-read"])
     True

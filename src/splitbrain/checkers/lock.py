@@ -1,9 +1,9 @@
-"""``lock``: a lock never has two holders at once.
+"""``lock``: a lock never has two holders at the same time.
 
-Each ok ``acquire`` of a lock returns a token of its own, which its ``release`` names.  A process
+Each successful ``acquire`` returns a unique token, which its ``release`` passes back.  A process
 certainly holds the lock from the completion of its acquire to the invocation of its release, or to
-the end of the history if it never invoked one.  Anomaly ``two-holders``: two such spans of one lock
-overlap.  An acquire of unknown outcome does not count.
+the end of the history if it never invoked one.  If two such intervals of one lock overlap, the
+anomaly is ``two-holders``.  Indeterminate acquires are ignored.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from splitbrain.history.op import Op
 
 
 class HoldersChecker:
-    """No lock had two holders at once."""
+    """No lock had two holders at the same time."""
 
     def check(self, history: History, options: Mapping[str, Any], budget: Budget) -> Result:
         releases = {

@@ -1,20 +1,24 @@
-"""``log``: each message of a log has an offset of its own, and no poll skips one.
+"""``log``: every message in a log has a unique offset, and no poll skips a message.
 
-An ok ``send`` returns [offset, message].  An ok ``poll``, and a ``read``, which polls from the
-beginning, return [from, [[offset, message], ...]].  Offsets may have gaps.  Anomalies:
+A successful ``send`` returns [offset, message].  A successful ``poll`` returns [from, [[offset,
+message], ...]], and so does a ``read``, which polls from the beginning.  Offsets may have gaps.
+The anomalies are:
 
-- ``lost-element``: a poll returned a message, but not an earlier one that another reply shows; a
-  consumer that reads on from there never sees it;
-- ``offset-conflict``: two messages at one offset;
-- ``duplicate-element``: one message at two offsets;
-- ``out-of-order``: the offsets of one poll do not ascend or are below its start, or the offsets of one
-  client's sends do not ascend;
-- ``phantom-element``, ``failed-write-visible``, ``future-read``: the message was never sent, its send
-  failed, or its send began after the poll;
-- ``wrong-offset``: a consumer started after the last offset that any consumer had read.
+- ``lost-element``: a poll skipped a message that another response shows, so a consumer that
+  continues
+  from there never receives it.
+- ``offset-conflict``: two messages have the same offset.
+- ``duplicate-element``: one message has two offsets.
+- ``out-of-order``: the offsets of a poll are not ascending or are below its start, or the offsets
+  of
+  one client's sends are not ascending.
+- ``phantom-element``: a polled message was never sent.
+- ``failed-write-visible``: the send of a polled message had failed.
+- ``future-read``: the send of a polled message began after the poll.
+- ``wrong-offset``: a consumer resumed beyond the last offset that any consumer had read.
 
-A message may arrive any time later.  If no poll returned some acknowledged messages by the end, they
-may or may not be lost: unknown, ``unobserved``.
+Delivery may be delayed indefinitely.  If some acknowledged messages were never polled, they may or
+may not be lost, so the verdict is unknown with the reason ``unobserved``.
 """
 
 from __future__ import annotations
@@ -40,7 +44,7 @@ from splitbrain.history.op import Op
 
 
 class Send(NamedTuple):
-    """An attempt to send a message; ``offset`` is None unless an acknowledgement reported it."""
+    """An attempt to send a message.  ``offset`` is None unless an acknowledgment reported it."""
 
     invoke: Op
     end: Op | None
@@ -49,12 +53,12 @@ class Send(NamedTuple):
 
     @property
     def failed(self) -> bool:
-        """Whether it certainly had no effect."""
+        """Whether the send certainly had no effect."""
         return self.end is not None and self.end.type == "fail"
 
 
 class Poll(NamedTuple):
-    """The (offset, message) pairs that a poll returned; ``start`` is None if it is unknown."""
+    """The (offset, message) pairs that a poll returned.  ``start`` is None if it is unknown."""
 
     invoke: Op
     end: Op
@@ -63,11 +67,11 @@ class Poll(NamedTuple):
 
 
 class Log(msgspec.Struct):
-    """The operations on one log, in the order of their invocations; messages are hashable.
+    """The operations on one log, in invocation order.  Messages must be hashable.
 
     Attributes:
-        has_all_starts: the start and the result of every poll that may have moved a committed offset
-            are known, so that ``wrong-offset`` can be decided.
+        has_all_starts: whether the start and the result are known for every poll that may have
+            moved a committed offset.  Only then can ``wrong-offset`` be detected.
     """
 
     sends: list[Send] = []
@@ -83,7 +87,7 @@ class LogChecker:
 
 
 def logs_of_run(history: History) -> dict[Any, Log]:
-    """The logs of a history in the form that a run records, by key."""
+    """Extract the logs, by key, from a history in the format that a run records."""
     logs = {}
     for key, part in history.by_key().items():
         log = logs[key] = Log(has_all_starts=True)
@@ -101,7 +105,7 @@ def logs_of_run(history: History) -> dict[Any, Log]:
 
 
 def check_logs(logs: Mapping[Any, Log]) -> Result:
-    """The verdict on some logs, by key."""
+    """Check the given logs and return one verdict for all of them."""
     analyses = [_Analysis(key, log) for key, log in logs.items()]
     anomalies = [problem for analysis in analyses for problem in analysis.anomalies()]
     stats = {
@@ -111,7 +115,8 @@ def check_logs(logs: Mapping[Any, Log]) -> Result:
     }
     if not anomalies and stats["unobserved"]:
         text = (
-            f"no poll returned {stats['unobserved']} of {stats['sent']} acknowledged messages"
+            f"{stats['unobserved']:,} of {stats['sent']:,} acknowledged messages were never "
+            "polled"
         )
         return unknown("unobserved", text, stats=stats, kernel="log")
     summary = (
@@ -122,11 +127,12 @@ def check_logs(logs: Mapping[Any, Log]) -> Result:
 
 
 class _Analysis:
-    """The anomalies of one log.
+    """Finds the anomalies of one log.
 
     Attributes:
-        sent: acknowledged messages, each with the completion of its send.
-        polled: the messages of all polls, each with its first offset and the end of that poll.
+        sent: maps each acknowledged message to the completion of its send.
+        polled: maps each polled message to the offset and the completion of the first poll that
+            returned it.
     """
 
     def __init__(self, key: Any, log: Log) -> None:
@@ -221,7 +227,7 @@ class _Analysis:
                     yield self._lost(skipped, offsets[-1], end, "but skipped")
 
     def _passed_messages(self) -> Iterator[Anomaly]:
-        """Messages that no poll returned, although some poll returned a later one."""
+        """Report messages that no poll returned, although some poll returned a later one."""
         newest, end = max(self.polled.values(), key=lambda first: first[0], default=(-1, None))
         for offset, (message, _) in self._messages.items():
             if end is not None and offset < newest and message not in self.polled:

@@ -1,13 +1,13 @@
-"""``long-fork``: two reads never see two writes in different orders.
+"""``long-fork``: two reads never observe two writes in opposite orders.
 
-Each key is written once.  Sort the reads of one group of keys by the number of writes that they saw:
-each must see all that the one before saw.  If one does not, each of the two saw a write that the
-other missed, so no single order of snapshots explains both.  Parallel snapshot isolation allows that,
-snapshot isolation not.
+Each key is written once.  If the reads of a group of keys are sorted by the number of writes that
+they observed, each must include all writes of the previous one.  Otherwise each of the two reads
+observed a write that the other missed, and no single sequence of snapshots explains both.  This is
+a ``long-fork``.  Parallel snapshot isolation allows it, but snapshot isolation does not.
 
-An ok ``read`` of a group is a list of [key, value or null].  A ``write`` has [key, value], or only the
-key if the value is 1.  Anomaly: ``long-fork``.  If the history has writes, a value that none of them
-can have written is a ``garbage-read``, a ``failed-write-visible`` or a ``future-read``.
+A successful ``read`` of a group returns a list of [key, value or null].  The value of a ``write``
+is [key, value], or just the key if the value is 1.  If the history contains writes, a value that
+none of them can explain is a ``garbage-read``, a ``failed-write-visible`` or a ``future-read``.
 """
 
 from __future__ import annotations
@@ -93,12 +93,12 @@ class LongForkChecker:
 
 
 def written(value: Any) -> tuple[Any, Any]:
-    """The key and the value of a write."""
+    """Return the key and the value of a write."""
     return (value[0], value[1]) if isinstance(value, list) else (value, 1)
 
 
 def _unwritten_values(history: History) -> Iterator[Anomaly]:
-    """The first read of each value that no write explains."""
+    """Report the first read of each value that no write explains."""
     writes: dict[Any, tuple[Op, bool]] = {}
     for invoke, end in history.invocations():
         if invoke.f == "write":

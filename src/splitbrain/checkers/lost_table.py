@@ -1,7 +1,7 @@
-"""A node that served the test's table, and later knows no such table, has lost all that was in it.
+"""Detect a node that served the test's table and later reports that the table does not exist.
 
-Completions report that by the error code ``no-such-table``.  Nobody drops the table before the test
-ends.
+Such a node has lost all of the table's data, because the test never drops the table before it ends.
+Clients report a missing table with the error code ``no-such-table``.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ class LostTableChecker:
 
 
 def misses_table(history: History) -> bool:
-    """Whether a history has anything for this checker."""
+    """Return whether any operation failed because the table was missing."""
     return any(_misses_table(op) for op in history)
 
 
@@ -36,7 +36,7 @@ def _misses_table(op: Op) -> bool:
 
 
 def _anomalies(history: History) -> Iterator[Anomaly]:
-    """One for each node."""
+    """Yield an anomaly for each node that lost the table."""
     last_success: dict[str | None, Op] = {}
     for op in history:
         if op.type == "ok" and op.process != NEMESIS:

@@ -1,7 +1,8 @@
-"""``messages``: the number of messages between nodes for each operation.  Counts only: always valid.
+"""``messages``: count the messages between nodes per operation.  The verdict is always valid.
 
-At the end the harness records the system's counters as the event ``probes``; a run with kills has none.
-Messages to services are included, those of clients are not.
+At the end of a run, the harness records the system's counters in the event ``probes``.  A run that
+kills nodes has no such event.  Messages to services are included, but messages from and to clients
+are not.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ WITH_CLIENTS: Final = "messages-with-clients"
 
 
 class MessagesChecker:
-    """The number of messages between nodes for each operation."""
+    """Counts the messages between nodes per operation."""
 
     def check(self, history: History, options: Mapping[str, Any], budget: Budget) -> Result:
         counts = next((op.value for op in reversed(history) if op.f == "probes"), None) or {}
@@ -29,7 +30,7 @@ class MessagesChecker:
         per_operation = round(between_nodes / invocations, 2)
         return Result(
             verdict=VALID,
-            summary=f"{between_nodes} messages between nodes, {per_operation:g} for each operation",
+            summary=f"{between_nodes:,} messages between nodes, {per_operation:g} per operation",
             stats={
                 "between_nodes": between_nodes,
                 "with_clients": counts.get(WITH_CLIENTS, 0),

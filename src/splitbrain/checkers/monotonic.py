@@ -1,12 +1,13 @@
-"""``monotonic``: a counter's values ascend with its commit timestamps and with real time.
+"""``monotonic``: a counter's values increase with commit timestamps and with real time.
 
-Each ok ``inc`` returns the new value and, in ``ext``, its commit timestamp.  Anomalies:
+Each successful ``inc`` returns the new value, and its commit timestamp in ``ext``.  The anomalies
+are:
 
-- ``duplicate-value``: two increments set the same value, so one of them is lost;
-- ``value-order``: the later commit set the smaller value;
+- ``duplicate-value``: two increments set the same value, so one of them is lost.
+- ``value-order``: the later of two commits set the smaller value.
 - ``value-went-back``: an increment that began after another had ended set a smaller value.
 
-Where the isolation level allows lost updates, all three are counted and are no anomalies.
+If the isolation level allows lost updates, all three are only counted.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ Increment = tuple[Op, Op]
 
 
 class MonotonicChecker:
-    """Counters ascend with commit timestamps and with real time.
+    """Counters increase with commit timestamps and with real time.
 
     Args:
         lawful: whether the isolation level allows lost updates.

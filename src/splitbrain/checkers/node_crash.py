@@ -1,15 +1,17 @@
-"""Finds nodes that exited although no fault stopped them, or that failed an assertion of their own.
+"""Detect nodes that failed an assertion, or exited although no fault stopped them.
 
-The harness records such an exit as an event of the nemesis's process: f ``node-crash``, type info,
-``node`` the node, value {"exit": status, "reason": text, "log": [last lines], "disk_error": text}.
+The harness records such an exit as a nemesis event with f ``node-crash``, type info, the node's
+name in ``node``, and the value {"exit": status, "reason": text, "log": [last lines], "disk_error":
+text}.
 
-A node that exits because a fault made its disk fail is right to do so: it must not continue as if its
-data were safe.  Such an exit is expected if the fault was active on that node, and the node's last log
-lines name the error, or its disk reports that it returned the error.  A node with damaged data may exit
-with any message.
+A node is right to exit when a fault makes its disk fail, because it must not continue as if its
+data were safe.  Such an exit is expected if the fault was active on that node, and either the
+node's last log lines name the error or its disk reports having returned it.  A node with damaged
+data may exit with any message.
 
-A loss of power is no excuse.  A node that exits at every start after it, and never serves anybody
-again, has lost all that it acknowledged.  That is one anomaly, with the line of its log that says why.
+A power loss does not excuse an exit.  A node that exits on every restart after a power loss, and
+never serves another operation, has lost everything that it acknowledged.  This is reported as a
+single anomaly, with the log line that gives the reason.
 """
 
 from __future__ import annotations
@@ -31,7 +33,7 @@ DISK_ERROR_TEXTS: Mapping[str, str] = {
     "disk-error": "input/output error",
     "disk-full": "no space left on device",
 }
-"""Faults of disks, and the operating system's text of the error that a program gets from them."""
+"""Maps each disk fault to the operating system's message for the error that it causes."""
 
 _DAMAGING_FAULTS = frozenset({"bit-flip", "truncate"})
 
@@ -41,14 +43,14 @@ LOG_LINES_MAX = 20
 _START_MARKER = "-- start "
 _SEVERE_WORDS = ("panic", "fatal", "corrupt", "error")
 _NOT_READY = "the database system is"
-"""What PostgreSQL replies to clients that connect before it is ready, or while it shuts down."""
+"""PostgreSQL's response to clients that connect while it is starting up or shutting down."""
 _LINE_MAX = 300
 _NOTICE_DELAY_NS = 3_000_000_000
-"""An exit is noticed with this delay, and the fault may be over by then."""
+"""How long it can take to notice an exit.  The fault may have ended by then."""
 
 
 class NodeCrashChecker:
-    """No node exited by itself, and no assertion failed."""
+    """No node exited unexpectedly or failed an assertion."""
 
     def check(self, history: History, options: Mapping[str, Any], budget: Budget) -> Result:
         ends = [op for op in history if op.process == NEMESIS and op.f == NODE_CRASH]
@@ -77,7 +79,7 @@ def _by_node(ends: Sequence[Op]) -> dict[str, int]:
 
 
 def lines_since_start(log: Sequence[str]) -> Sequence[str]:
-    """The log lines since the node's last start.
+    """Return the log lines written since the node last started.
 
     >>> lines_since_start(["1.0 -- start 1 of kv", "1.5 failed", "2.0 -- start 2 of kv", "2.1 on"])
     ['2.1 on']
@@ -87,11 +89,12 @@ def lines_since_start(log: Sequence[str]) -> Sequence[str]:
 
 
 def _excuses(band: Band, end: Op) -> bool:
-    """Whether the node's disk failed, as its log or the disk says, or its data were damaged."""
+    """Return whether a fault explains the exit, by failing the node's disk or damaging its data."""
     until_ns = end.time_ns if band.end_ns is None else band.end_ns + _NOTICE_DELAY_NS
     parameters = band.value.get("parameters") or {}
     if band.fault in _DAMAGING_FAULTS and not parameters.get("alone", True):
-        until_ns = end.time_ns  # damaged data that a node went on with were never restored
+        # If the node kept running with damaged data, the data was never restored
+        until_ns = end.time_ns
     is_target = end.node in (band.value.get("targets") or ())
     if not is_target or not band.begin_ns <= end.time_ns <= until_ns:
         return False
@@ -105,7 +108,7 @@ def _excuses(band: Band, end: Op) -> bool:
 
 
 def _anomalies(crashes: Sequence[Op], history: History) -> Iterator[Anomaly]:
-    """One for each crash, but only one if a node never served again after a loss of power."""
+    """Yield an anomaly for each crash, but only one for a node that cannot restart."""
     losses = [band for band in fault_bands(history) if band.fault == "power"]
     served_ns = {op.node: op.time_ns for op in history if op.type == "ok"} if losses else {}
     dead_nodes = set()
@@ -150,7 +153,7 @@ def _anomaly(op: Op, lost_power_ns: int | None = None) -> Anomaly:
 
 
 def fatal_line(log: Sequence[str]) -> str:
-    """The line of a log that most likely says why its program ended; empty if none does.
+    """Return the log line that most likely explains why the program exited, or "" if none does.
 
     >>> fatal_line(["FATAL: the database system is starting up", "PANIC: no checkpoint", "shut down"])
     'PANIC: no checkpoint'

@@ -1,17 +1,18 @@
-"""``queue``: every enqueued element is dequeued, as often and in the order that the queue promises.
+"""``queue``: every enqueued element is dequeued, as often and in the order that is guaranteed.
 
-Elements are unique.  An ok ``dequeue`` returns its element, an ok ``drain`` all that were left, in
-order.  If the outcome of one of these *takes* is unknown, its ``ext`` may list the elements that the
-client got, and the value of such a drain the elements that it had certainly removed.  Anomalies:
+Elements are unique.  A successful ``dequeue`` returns its element, and a successful ``drain``
+returns all remaining elements in order.  Both operations are called *takes*.  The ``ext`` of an
+indeterminate take may list the elements that the client received, and the value of an indeterminate
+drain may list the elements that it had certainly removed.  The anomalies are:
 
-- ``lost-element``: enqueued for certain and never dequeued, although a later drain completed; each take
-  of unknown outcome may account for one such element;
-- ``phantom-element``: nobody ever tried to enqueue it;
-- ``future-read``: it was dequeued before its enqueue began;
-- ``failed-write-visible``: its enqueue had failed;
-- ``duplicate-element``: it was dequeued twice;
-- ``out-of-order``: the later of two elements was dequeued first, by the commit timestamps in ``ext``
-  or, without those, by real time.
+- ``lost-element``: an element was certainly enqueued but never dequeued, although a later drain
+  completed.  Each indeterminate take may account for one such element.
+- ``phantom-element``: no client tried to enqueue a dequeued element.
+- ``future-read``: an element was dequeued before its enqueue began.
+- ``failed-write-visible``: the enqueue of a dequeued element had failed.
+- ``duplicate-element``: an element was dequeued twice.
+- ``out-of-order``: the later of two elements was dequeued first.  The order is that of the commit
+  timestamps in ``ext`` or, without those, real time.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ from splitbrain.history.history import History
 from splitbrain.history.op import Op
 
 TAKEN: Final = "taken"
-"""In the ``ext`` of a take of unknown outcome: the elements that its client got."""
+"""The ``ext`` field of an indeterminate take that lists the elements that its client received."""
 
 PROMISES: Final[Mapping[str, Mapping[str, bool]]] = {
     "linearizable": {"once": True, "in_time": True},
@@ -37,19 +38,19 @@ PROMISES: Final[Mapping[str, Mapping[str, bool]]] = {
     "exactly-once": {"once": True, "in_time": False},
     "at-least-once": {"once": False, "in_time": False},
 }
-"""What queues may promise besides that no element is lost.
+"""The guarantees that a queue can offer, in addition to losing no element.
 
-Only a linearizable one is never called empty while it holds an element that nobody is taking.
+Only a linearizable queue never appears empty while it holds an element that no client is taking.
 """
 
 
 class QueueChecker:
-    """Every element was dequeued as often and in the order that the queue promises.
+    """Every element was dequeued as often and in the order that the queue guarantees.
 
     Args:
-        once: no element is dequeued twice.
-        in_time: without commit timestamps elements are ordered by real time: each operation takes
-            effect at one moment between its invocation and its completion.
+        once: whether each element may be dequeued only once.
+        in_time: whether to order elements by real time if there are no commit timestamps.  Each
+            operation then takes effect at one instant between its invocation and its completion.
     """
 
     def __init__(self, *, once: bool = True, in_time: bool = False) -> None:
@@ -87,13 +88,13 @@ class QueueChecker:
 
 
 def checker_of_promise(promise: str) -> QueueChecker:
-    """The checker of queues with this promise.
+    """Return the checker for queues with the given guarantee.
 
     Raises:
-        UnknownName: it is not in PROMISES.
+        UnknownName: the guarantee is not in ``PROMISES``.
     """
     if promise not in PROMISES:
-        raise UnknownName("promise of a queue", promise, PROMISES)
+        raise UnknownName("queue guarantee", promise, PROMISES)
     return QueueChecker(**PROMISES[promise])
 
 
@@ -109,10 +110,10 @@ class _Queue:
     """The history of one queue.
 
     Attributes:
-        enqueued: for each acknowledged element the completion of its enqueue.
-        attempts: for each element whose enqueue did not fail the invocation.
-        takes: all elements dequeued, in order.
-        missing: elements of ``enqueued`` that no client got.
+        enqueued: maps each acknowledged element to the completion of its enqueue.
+        attempts: maps each element whose enqueue did not fail to the invocation.
+        takes: all dequeued elements, in order.
+        missing: the elements of ``enqueued`` that no client received.
     """
 
     def __init__(self, key: Any, part: History) -> None:
@@ -144,7 +145,7 @@ class _Queue:
                 taken.update(client_got or ())
                 if end is not None and end.f == "drain" and isinstance(end.value, list):
                     self.takes += [_Take(element, invoke, end) for element in end.value]
-                if client_got is None:  # a drain of unknown outcome may have taken everything
+                if client_got is None:  # an indeterminate drain may have taken everything
                     is_drain = invoke.f == "drain" and len(unknown) < enqueue_count
                     unknown += [invoke.index] * (enqueue_count if is_drain else 1)
         for take in self.takes:
@@ -245,14 +246,14 @@ def _commit_ts(end: Op) -> int:
 
 
 NEVER: Final = 1 << 62
-"""Later than every event."""
+"""An index after every event."""
 
 Span = tuple[int, int]
-"""Indexes of an operation's invocation and completion."""
+"""The indexes of an operation's invocation and completion."""
 
 
 class Passage(NamedTuple):
-    """An element that was dequeued: the spans of its enqueue and of its take."""
+    """A dequeued element, with the spans of its enqueue and its take."""
 
     element: Any
     enqueue: Span
@@ -260,17 +261,18 @@ class Passage(NamedTuple):
 
 
 class Traffic(NamedTuple):
-    """All that passed through a queue.
+    """All elements that passed through a queue.
 
-    An operation takes effect at some moment between its invocation and its completion.  So one
-    element was certainly enqueued before another if its enqueue ended before the other's began, and
-    certainly dequeued before another if its take ended before the other's began.
+    An operation takes effect at some instant between its invocation and its completion.  One
+    element was therefore certainly enqueued before another if its enqueue ended before the other's
+    began.  The same holds for takes.
 
     Attributes:
-        passages: the dequeued elements, those of one drain in its order.
-        missing: elements enqueued for certain that no client got, with the spans of their enqueues.
-        unknown: invocations of takes of unknown outcome, once for each element that they may have
-            taken.
+        passages: the dequeued elements.  Those of one drain are in the order that it returned them.
+        missing: the elements that were certainly enqueued but never received, with their enqueue
+            spans.
+        unknown: the invocations of indeterminate takes, repeated once for each element that they
+            may have taken.
     """
 
     passages: Sequence[Passage]
@@ -279,10 +281,10 @@ class Traffic(NamedTuple):
     unknown: Sequence[int]
 
     def lost_elements(self, *, in_time: bool) -> list[Any]:
-        """Elements that drains miss and that no take of unknown outcome can have taken.
+        """Return the elements that drains missed and that no indeterminate take can have removed.
 
-        In a FIFO queue nobody can have taken an element while an earlier one, which a drain returned
-        later, was still there.
+        In a FIFO queue, an element cannot have been taken while an earlier one, which a drain
+        returned later, was still in the queue.
         """
         skipped = list(self._skipped_elements()) if in_time else []
         other_missing = dict(self.missing)
@@ -304,7 +306,7 @@ class Traffic(NamedTuple):
                 yield element
 
     def overtaken_pairs(self) -> Iterator[tuple[Any, Any]]:
-        """Pairs of elements of which the first, enqueued later, was dequeued earlier."""
+        """Yield pairs of elements in which the first was enqueued later but dequeued earlier."""
         yield from _overtaken(self.passages)
         for _, drained in groupby(self.passages, key=lambda passage: passage.dequeue):
             yield from _overtaken(
@@ -312,7 +314,7 @@ class Traffic(NamedTuple):
             )
 
     def overdue_elements(self) -> list[Any]:
-        """Missing elements that others overtook, without those that unknown takes can explain."""
+        """Return the missing elements that were overtaken, unless indeterminate takes explain them."""
         overtaking = [(passage.enqueue[0], passage.dequeue[1]) for passage in self.passages]
         return _unexplained(_deadlines(self.missing, [*self.drains, *overtaking]), self.unknown)
 
@@ -330,9 +332,9 @@ def _overtaken(passages: Sequence[Passage]) -> Iterator[tuple[Any, Any]]:
 
 
 def _deadlines(missing: Mapping[Any, Span], spans: Iterable[Span]) -> dict[Any, int]:
-    """The event by which each element must be dequeued.
+    """Return the event by which each element must have been dequeued.
 
-    A span (a, b) says that all elements enqueued by event a are dequeued by event b.
+    A span (a, b) means that all elements enqueued by event a must be dequeued by event b.
     """
     begins: list[int] = []
     earliest_ends = [NEVER]
@@ -348,7 +350,7 @@ def _deadlines(missing: Mapping[Any, Span], spans: Iterable[Span]) -> dict[Any, 
 
 
 def _unexplained(deadlines: Mapping[Any, int], takes: Iterable[int]) -> list[Any]:
-    """The elements with the earliest deadlines, as many as there are too few takes to explain them."""
+    """Return the elements, earliest deadline first, that too few takes began in time to explain."""
     take_begins = sorted(takes)
     waiting = sorted(
         (deadline, position, element)

@@ -1,24 +1,25 @@
-"""A replicated set: does every node have all elements at the end?
+"""Check that every node of a replicated set has all elements at the end.
 
-An element is *known* from the moment when its add was acknowledged or a read that saw it ended.
-Every node must have it a given time after that, or after the last heal if that is later.  The last
-read of each node decides:
+An element is *known* once its add is acknowledged or a read that returned it has ended.  Every node
+must have it a given time after that, or after the last heal if that is later.  Only the last read
+on each node is checked for this:
 
     add 7, acknowledged      |--|
     last fault healed             x
                                   |<--- settle_s --->|
-    last read of n1: [7]                                 |-|     as it should be
+    last read of n1: [7]                                 |-|     correct
     last read of n2: []                                    |-|   missing-element
 
-If a read misses an element but began too early, the verdict is unknown: ``too-early``.
-If a history names no nodes, each process counts as a node.
+If a read misses an element but began before the deadline, the verdict is unknown with the reason
+``too-early``.  If a history names no nodes, each process counts as a node.
 
-Elements that no read may return at any time are found as in ``set``: ``duplicate-element``,
-``phantom-element``, ``failed-write-visible``, ``future-read``.
+Elements that no read may ever return are detected as in ``set``: ``duplicate-element``,
+``phantom-element``, ``failed-write-visible`` and ``future-read``.
 
-``stats``: nodes (how many were read), elements (known ones), settle_s, missing (node: how many),
-lost_count (elements missing on any node), duplicated_count, phantom_count, and stable_latencies_s: by
-quantile, the time from when an element was known to the last read that missed it.
+``stats`` contains nodes (the number that were read), elements (the number known), settle_s, missing
+(the count for each node), lost_count (elements missing on any node), duplicated_count,
+phantom_count and stable_latencies_s.  The last holds quantiles of the time from when an element
+became known to the last read that missed it.
 """
 
 from __future__ import annotations
@@ -47,13 +48,12 @@ _SET_STATS: Final = ("duplicated_count", "phantom_count", "stable_latencies_s")
 
 
 class ReplicatedSetChecker:
-    """At the end every node has all elements.
+    """At the end, every node has all elements.
 
     Args:
-        settle_s: seconds that an element may take to reach every node.
-        final: the last reads, if they do not follow from nodes and times.
-
-    The option ``converge-seconds`` of ``check`` overrides it.
+        settle_s: the number of seconds that an element may take to reach every node.  The option
+            ``converge-seconds`` of ``check`` overrides it.
+        final: the final reads, if they cannot be derived from nodes and times.
     """
 
     def __init__(self, *, settle_s: float = 0.0, final: FinalReads | None = None) -> None:
@@ -65,14 +65,18 @@ class ReplicatedSetChecker:
         )
         observations = SetObservations(history, budget)
         if not observations.complete:
-            return unknown("budget", "undecided within the budget", kernel="everywhere")
+            return unknown(
+                "budget",
+                f"the checker ran out of {budget.why() or 'time'}",
+                kernel="everywhere",
+            )
         last_reads = {
             read.invoke.node or read.invoke.process: read
             for read in observations.reads
             if self.final is None or read.invoke.index in self.final.invocations
         }
         is_due = self._due_test(history, settle_s)
-        # For each known element its number, and the event from which it is known.
+        # For each known element, its number and the event at which it became known.
         known = {
             freeze(observations.elements[n]): (n, history.at(int(i)))
             for n, i in enumerate(observations.known)
@@ -92,7 +96,7 @@ class ReplicatedSetChecker:
             for number in overdue:
                 nodes_without.setdefault(number, []).append(node)
         set_result = SetFullChecker().check(history, options, budget)
-        # An element that ``set`` calls lost may still arrive in time here.
+        # An element that the ``set`` checker considers lost may still arrive before the deadline.
         anomalies = [bad for bad in set_result.anomalies if bad.kind != "lost-element"]
         count = len(nodes_without) + len(anomalies)
         stats = {
@@ -127,7 +131,11 @@ class ReplicatedSetChecker:
         )
 
     def _due_test(self, history: History, settle_s: float) -> Callable[[Op, Op], bool]:
-        """Whether an element that is known since an event must be in a read with that invocation."""
+        """Return a function that decides whether an element is due in a read.
+
+        Its arguments are the event at which the element became known, and the invocation of the
+        read.
+        """
         if self.final is not None:
             first_read = min(self.final.invocations, default=-1) if self.final.settled else -1
             return lambda since, _read: since.index < first_read
@@ -140,7 +148,7 @@ def _anomalies(
     last_reads: Mapping[Any, Read],
     nodes_without: Mapping[int, list[Any]],
 ) -> Iterator[Anomaly]:
-    """One anomaly for each element that is missing after its deadline, with all nodes that miss it."""
+    """Yield an anomaly for each overdue element, naming all nodes that are missing it."""
     for number, nodes in sorted(nodes_without.items()):
         reads = [last_reads[node] for node in nodes]
         attempt = observations.attempts[number][0]

@@ -1,4 +1,4 @@
-"""How checkers word their results: times, values, anomalies and summaries, the same in all of them."""
+"""Helpers that give all checkers the same format for values, anomalies and summaries."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _EXCERPT_MAX: Final = 80
 
 
 def show(value: Any) -> str:
-    """A value as text for a reader."""
+    """Format a frozen value for a message."""
     if isinstance(value, tuple) and value[:1] == (Frozen.MAP,):
         return "{" + ", ".join(f"{show(name)} {show(item)}" for name, item in value[1:]) + "}"
     if isinstance(value, tuple):
@@ -27,13 +27,13 @@ def show(value: Any) -> str:
 
 
 def excerpt(value: Any) -> str:
-    """A value of a history as short text for a message."""
+    """Format any value of a history for a message, truncated if it is long."""
     text = show(freeze(value))
     return text if len(text) <= _EXCERPT_MAX else f"{text[:_EXCERPT_MAX]}..."
 
 
 def key_prefix(key: Any) -> str:
-    """The start of a sentence about one key; empty if the history has only one object."""
+    """Return the prefix of a sentence about one key, or "" if the history has only one object."""
     return "" if key is None else f"key {show(key)}: "
 
 
@@ -42,14 +42,14 @@ def seconds(time_ns: int) -> float:
 
 
 def quantiles(times_ns: Sequence[int], shares: Sequence[float]) -> dict[str, float] | None:
-    """The quantiles of ascending times in seconds, by share; None without times."""
+    """Return the given quantiles of sorted times, in seconds, or None if there are no times."""
     count = len(times_ns)
     positions = {share: min(count - 1, int(count * share)) for share in shares}
     return {f"{q:g}": seconds(times_ns[p]) for q, p in positions.items()} if count else None
 
 
 def step(op: Op, text: str) -> Step:
-    """A line of evidence about one event."""
+    """Return a line of evidence about one event."""
     return Step(op.index, op.time_ns, text)
 
 
@@ -99,7 +99,10 @@ def anomaly(
     steps: Iterable[Step] = (),
     **more: Any,
 ) -> Anomaly:
-    """An anomaly of some events; the ``culprit``, by default the last one, is the impossible one."""
+    """Create an anomaly that involves the given events.
+
+    ``culprit`` is the index of the impossible event.  It defaults to the last one.
+    """
     indexes = tuple(sorted({op if isinstance(op, int) else op.index for op in ops}))
     picture = {"op": indexes[-1] if culprit < 0 else culprit, **more}
     return Anomaly(
@@ -117,9 +120,10 @@ def result(
     count: int = 0,
     assumed: tuple[str, ...] = (),
 ) -> Result:
-    """Valid with ``summary``; invalid with the first anomaly's explanation and ``more``.
+    """Return a valid result with ``summary``, or an invalid one if there are anomalies.
 
-    ``count`` is the number of anomalies, if not all of them are given.
+    The summary of an invalid result is the first anomaly's explanation, followed by ``more``.
+    ``count`` is the total number of anomalies, if ``anomalies`` does not contain all of them.
     """
     count = max(count, len(anomalies))
     listed = tuple(anomalies[:LISTED_MAX])
@@ -141,21 +145,24 @@ def unknown(reason: str, summary: str, **more: Any) -> Result:
 
 
 def unknown_function(invoke: Op, what: str, functions: Iterable[str]) -> BadOperation:
-    """The error for a history with an operation that ``what``, such as ``a set``, does not have."""
+    """Return the error for an operation that a model does not support.
+
+    ``what`` names the modeled object, such as ``a set``.
+    """
     return BadOperation(
         invoke,
-        f"{what} has no function {invoke.f!r}; it knows {', '.join(sorted(functions))}; choose "
-        "another --model",
+        f"{what} does not support the function {invoke.f!r}, only "
+        f"{', '.join(sorted(functions))}. Choose another --model",
     )
 
 
 def total_stats(count: int, listed: int) -> dict[str, int]:
-    """The number of anomalies for ``stats``, if not all of them are listed."""
+    """Return the ``stats`` entry for the number of anomalies, if not all of them are listed."""
     return {"anomalies": count} if count > listed else {}
 
 
 def acknowledged(history: History, f: str) -> Iterator[tuple[Op, Op]]:
-    """The ok operations of a function, as (invocation, completion)."""
+    """Yield the invocation and completion of each successful call of a function."""
     for invoke, end in history.invocations():
         if invoke.f == f and end is not None and end.type == "ok":
             yield invoke, end

@@ -1,33 +1,31 @@
-"""``set``: does every read return every element that was added before, once?
+"""``set``: every read returns each previously added element exactly once.
 
-Elements are added, never removed, and a read returns all of them.  An element is *known* from the event
-that first shows that it is in the set: the ok of its add, or the end of a read that saw it.  Every read
-that begins later should return it.  Each element has one of these outcomes:
+Elements are added but never removed, and a read returns all of them.  An element is *known* from
+the first event that shows it in the set: the acknowledgment of its add, or the end of a read that
+returned it.  Every read that begins later should return it.  Each element has one of these
+outcomes:
 
-===============  ===============================================================================
-``stable``       the last read that missed it began before the last read that saw it
-``stale``        stable, but a read that began after it was known missed it
-``lost``         a read that began after it was known missed it, and so did all later reads
-``never-read``   none of these: no read shows what became of it
-===============  ===============================================================================
+- ``stable``: the last read that missed it began before the last read that returned it.
+- ``stale``: it is stable, but a read that began after it was known missed it.
+- ``lost``: a read that began after it was known missed it, and so did all later reads.
+- ``never-read``: no read shows what happened to it.
 
-Anomalies:
+The anomalies are:
 
-===================  ===========================================================================
-``lost-element``     an element is lost
-``stale-element``    an element is stale; an anomaly where the set must be linearizable
-``duplicate-element``  a read returns an element more often than it was added
-``phantom-element``  a read returns an element that nobody ever tried to add
-``failed-write-visible``  a read returns an element of which all adds so far had failed
-``future-read``      a read returns an element whose add began only later
-===================  ===========================================================================
+- ``lost-element``: an element is lost.
+- ``stale-element``: an element is stale, and the set must be linearizable.
+- ``duplicate-element``: a read returned an element more often than it was added.
+- ``phantom-element``: a read returned an element that no client tried to add.
+- ``failed-write-visible``: a read returned an element whose adds had all failed.
+- ``future-read``: a read returned an element before its add began.
 
-These are the outcomes of Jepsen's set-full, with two differences: an element is stale however short
-the time (Jepsen rounds to milliseconds), and phantoms are reported.  If the set must be linearizable,
-only stale elements are reported; two reads that saw two overlapping adds in opposite orders are not.
+These are the outcomes of Jepsen's set-full, with two differences.  An element is stale however
+briefly it was missing (Jepsen rounds to milliseconds), and phantoms are reported.  The linearizable
+mode reports only stale elements, not two reads that observed two overlapping adds in opposite
+orders.
 
-Sets of different keys are judged separately and counted together.  A history in which no element is
-stable or lost tests nothing: unknown, ``vacuous``.
+Sets with different keys are checked separately and counted together.  A history in which no element
+is stable or lost tests nothing, so its verdict is unknown with the reason ``vacuous``.
 """
 
 from __future__ import annotations
@@ -86,12 +84,12 @@ class Attempt(NamedTuple):
 
     @property
     def failed(self) -> bool:
-        """Whether it certainly did not happen."""
+        """Whether the add certainly had no effect."""
         return self.completion is not None and self.completion.type == "fail"
 
     @property
     def acknowledged(self) -> bool:
-        """Whether it succeeded."""
+        """Whether the add succeeded."""
         return self.completion is not None and self.completion.type == "ok"
 
 
@@ -103,11 +101,11 @@ class Read(NamedTuple):
 
 
 class Extra(msgspec.Struct, frozen=True, gc=False):
-    """An element that a read should not have returned, or not so often.
+    """An element that a read returned too often, or should not have returned at all.
 
     Attributes:
-        count: how often the read returned it.
-        attempts: to add it, if any.
+        count: how often the read returned the element.
+        attempts: the attempts to add the element, if any.
     """
 
     element: Any
@@ -117,23 +115,14 @@ class Extra(msgspec.Struct, frozen=True, gc=False):
 
 
 class SetObservations:
-    """The elements and reads of one set, and which reads saw which element.
+    """The elements and reads of one set, and which reads returned which element.
 
-    Elements of one set are added, never removed, and a read returns all of them.  Elements are
-    numbered by their first add, ok reads by their invocation.  For each element four moments are
-    computed:
+    Elements are numbered in the order of their first add, and successful reads in invocation order.
 
-    ``known``         the event that first shows that it is in the set: the ok of an add, or the end
-                      of a read that saw it
-    ``last_present``  the last read, by invocation, that saw it
-    ``last_absent``   the last read, by invocation, that missed it, of those that ended after its
-                      first add began
-    ``first_seen``    the first read, by completion, that saw it
-
-    To look for every element in every read would take elements x reads steps.  Instead
-    ``last_absent`` is found by going through the reads from the last to the first with the elements
-    that all reads so far saw.  Those are at most the elements of the next read, plus those that it is
-    the first to miss, which are then finished.  The few elements whose add overlaps the read are
+    Searching every read for every element would take elements x reads steps.  Instead,
+    ``last_absent`` is computed by going through the reads from last to first, keeping only the
+    elements that all reads so far have returned.  Each of those is either in the next read or
+    missed by it, in which case it is finished.  The few elements whose add overlaps the read are
     handled separately.
 
     >>> h = History([Op(process=0, type="invoke", f="add", value=7),
@@ -145,18 +134,22 @@ class SetObservations:
     (array([1]), array([-1]), array([0]))
 
     Attributes:
-        elements: by number, as in the ops.
-        attempts: to add each element, by its number.
+        elements: the elements as they appear in the operations, by number.
+        attempts: the attempts to add each element.
         begun: the index of each read's invocation.
-        known: index of an event, or NEVER.
-        last_present: number of a read, or -1; so are ``last_absent`` and ``first_seen``.
-        duplicated: elements that a read returned too often, each with the read that returned most.
-        phantoms: elements that nobody can have added before the read ended, each with the first such
-            read.
-        complete: False if the budget ended too early.
+        known: for each element, the index of the first event that shows it in the set, or NEVER.
+        last_present: for each element, the last invoked read that returned it, or -1.
+        last_absent: for each element, the last invoked read that missed it and ended after its
+            first add began, or -1.
+        first_seen: for each element, the first completed read that returned it, or -1.
+        duplicated: the elements that were returned too often, each with the read that had the most
+            copies.
+        phantoms: the elements that cannot have been added before a read returned them, each with
+            the first such read.
+        complete: False if the budget ran out.
 
     Raises:
-        RequestError: an operation that is neither ``add`` nor ``read``, or a read of no list.
+        RequestError: an operation is neither ``add`` nor ``read``, or a read did not return a list.
     """
 
     def __init__(self, history: History, budget: Budget) -> None:
@@ -177,7 +170,8 @@ class SetObservations:
         self.begun = ints([read.invoke.index for read in self.reads])
         self._ended = ints([read.completion.index for read in self.reads])
         self._first_attempts = ints([attempts[0].invoke.index for attempts in self.attempts])
-        # For each element the first invocation that may have added it, and the first ok.
+        # For each element, the first invocation that may have added it, and its first
+        # acknowledgment.
         invocations = [
             [a.invoke.index for a in attempts if not a.failed] for attempts in self.attempts
         ]
@@ -199,7 +193,7 @@ class SetObservations:
         self.phantoms = tuple(self._phantoms.values())
 
     def _scan_reads(self, budget: Budget) -> bool:
-        """Go through all reads; False if the budget ended too early."""
+        """Process all reads.  Return False if the budget ran out."""
         for number, read in enumerate(self.reads):
             if number % _READS_PER_BUDGET_CHECK == 0 and budget.exceeded():
                 return False
@@ -214,11 +208,11 @@ class SetObservations:
         return self._find_last_absent(budget)
 
     def _element_numbers(self, read: Read) -> Ints:
-        """The numbers of a read's elements, each once; notes duplicates and phantoms."""
+        """Return the distinct element numbers of a read, and record duplicates and phantoms."""
         value = read.completion.value
         if value is not None and not isinstance(value, list | tuple):
             raise BadOperation(
-                read.completion, f"a read of a set returns a list, not {value!r}"
+                read.completion, f"a read of a set must return a list, not {value!r}"
             )
         value = value or ()
         names = (
@@ -238,7 +232,7 @@ class SetObservations:
         return elements
 
     def _note_duplicates(self, names: Sequence[Any], read: Read) -> None:
-        """Note elements that the read returned more often than they can have been added."""
+        """Record the elements that the read returned more often than they can have been added."""
         for name, count in Counter(names).items():
             attempts = self._attempts_by_element.get(name, [])
             before = [a for a in attempts if a.invoke.index < read.completion.index]
@@ -288,14 +282,15 @@ def _hashable(element: Any) -> Any:
 
 
 class SetFullChecker:
-    """Every read returns every element that was added before, once.
+    """Every read returns each previously added element exactly once.
+
+    ``stats`` contains the count and the first elements of each outcome, ``worst_stale``, and
+    latency quantiles in seconds.  A latency runs from when an element became known to the last read
+    that missed it (stable elements) or returned it (lost elements).
 
     Args:
-        linearizable: whether a stale element is an anomaly.
-
-    The option ``linearizable`` of ``check`` overrides it.  ``stats`` has counts and the first elements
-    of each outcome, ``worst_stale``, and quantiles of latencies in seconds: from when an element was
-    known to the last read that missed it (stable) or that saw it (lost).
+        linearizable: whether a stale element is an anomaly.  The option of the same name of
+            ``check`` overrides it.
     """
 
     def __init__(self, *, linearizable: bool = False) -> None:
@@ -323,17 +318,19 @@ class SetFullChecker:
         anomalies = tuple(chain(*parts))
         verdict, reason = VALID, None
         summary = (
-            f"{counted(stats['attempt_count'], 'element')}: {stats['stable_count']:,} present at "
-            "the end "
+            f"{counted(stats['attempt_count'], 'element')}: {stats['stable_count']:,} kept "
             f"({stats['stale_count']:,} temporarily missing), {stats['lost_count']:,} lost, "
-            f"{stats['never_read_count']:,} never read, {stats['duplicated_count']:,} duplicated, "
-            f"{stats['phantom_count']:,} unexpected"
+            f"{stats['never_read_count']:,} never read, {stats['duplicated_count']:,} "
+            f"duplicated, {stats['phantom_count']:,} unexpected"
         )
         if anomaly_count:
             verdict, summary = INVALID, f"{anomalies[0].explanation}; {summary}"
         elif undecided:
             verdict, reason = UNKNOWN, "budget"
-            summary = f"undecided within the budget: {', '.join(undecided[:5])}"
+            summary = (
+                f"the checker ran out of {budget.why() or 'time'}; undecided: "
+                f"{', '.join(undecided[:5])}"
+            )
         elif not stats["stable_count"]:
             verdict, reason = UNKNOWN, "vacuous"
             summary = f"no read shows whether any added element was kept; {summary}"
@@ -354,13 +351,13 @@ class SetFullChecker:
 
 
 class _Outcomes:
-    """The outcome of each element of one set, in arrays by the element's number."""
+    """The outcome of each element of one set, in arrays indexed by element number."""
 
     def __init__(self, key: Any, observations: SetObservations, history: History) -> None:
         self.key, self.observations = key, observations
         self.elements, known = observations.elements, observations.known
         present, absent = observations.last_present, observations.last_absent
-        # Number -1 means no read; the sentinel at the end makes it begin before everything.
+        # Read number -1 means no read.  It selects the sentinel, which begins before every event.
         begun = np.append(observations.begun, -1)
         missed_later = (known < NEVER) & (absent >= 0) & (begun[absent] > known)
         self.stable: Bools = (present >= 0) & (absent < present)
@@ -374,7 +371,7 @@ class _Outcomes:
         self.lost_ns: Ints = np.where(self.lost, np.maximum(0, until_lost), 0)
 
     def element_numbers(self, selected: Bools, order_by: Ints) -> list[int]:
-        """The elements for which ``selected`` is true, the greatest of ``order_by`` first."""
+        """Return the numbers of the selected elements, in descending order of ``order_by``."""
         numbers = np.flatnonzero(selected)
         return [int(n) for n in numbers[np.argsort(-order_by[numbers], kind="stable")]]
 
@@ -404,7 +401,7 @@ class _Outcomes:
     def stale_elements(self) -> Iterator[Anomaly]:
         for number in self.element_numbers(self.stale, self.stable_ns)[:ANOMALIES_MAX]:
             origin, ops = self._became_known(number)
-            # Every read that began after the last one that missed it saw it.
+            # All reads that began after the last miss returned the element.
             position = int(self.observations.last_absent[number])
             missing, again = self.observations.reads[position : position + 2]
             text = (
@@ -420,7 +417,7 @@ class _Outcomes:
         return step(read.invoke, text + remark)
 
     def unexpected_elements(self) -> Iterator[Anomaly]:
-        """Elements that reads returned too often, or should not have returned."""
+        """Report elements that reads returned too often, or should not have returned at all."""
         for extra in islice(self.observations.duplicated, ANOMALIES_MAX):
             attempts = "once" if len(extra.attempts) == 1 else f"{len(extra.attempts)} times"
             remark = f" {extra.count} times, but it was added only {attempts}"

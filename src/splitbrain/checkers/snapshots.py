@@ -1,12 +1,12 @@
-"""``snapshot-reads`` and ``versioned``: a snapshot shows one state, and that state never changes.
+"""``snapshot-reads`` and ``versioned``: a snapshot shows a single state, which never changes.
 
-The keys of a group are always written together, with one value.  An ok ``read`` of a group is a list
-of passes in one transaction, each a list with the value of each key.  Anomalies: ``fractured-read``
-(two keys of one pass differ) and ``non-repeatable-read`` (two passes differ).  Under read committed
-both are allowed and only counted.
+The keys of a group are always written together with the same value.  A successful ``read`` goes
+over the group several times in one transaction, and returns a list of values for each pass.  If two
+keys differ within a pass, the anomaly is ``fractured-read``.  If two passes differ, it is
+``non-repeatable-read``.  Read committed allows both, so they are only counted at that level.
 
-An ok ``read-at`` of a key is [version, value]: the key's value at an older timestamp.  Anomaly:
-``version-changed`` (two reads at the same version differ).
+A successful ``read-at`` returns [version, value], the value of a key at a past timestamp.  If two
+reads at the same version differ, the anomaly is ``version-changed``.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ class SnapshotChecker:
     """Keys that are written together have equal values in every read.
 
     Args:
-        lawful: whether the isolation level allows reads of several snapshots.
+        lawful: whether the isolation level allows one transaction to read several snapshots.
     """
 
     def __init__(self, *, lawful: bool = False) -> None:

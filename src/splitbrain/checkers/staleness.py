@@ -1,26 +1,27 @@
-"""How stale are reads?  For systems that promise less than linearizability.
+"""Measure how stale reads are, for systems that guarantee less than linearizability.
 
-For registers whose writes have distinct values.  A value is *certainly overwritten* once another
-write has taken effect that began after the value's own write had taken effect:
+The checker needs registers whose writes have distinct values, and does not support ``delete``.  A
+value is *certainly overwritten* once another write has taken effect that began after the value's
+own write had taken effect:
 
     write 1  |----|
     write 2          |----|                      2 follows 1 in any order, so 1 is overwritten here,
     read                       |--| 1            and this read is stale by the time in between
 
-A write has taken effect by its acknowledgement, or by the end of a read that saw it, whichever comes
-first; so a write of unknown outcome counts once a read saw it, and a failed one never.  The initial
-value (null) took effect before everything; a ``delete`` is no function here.
+A write has taken effect by its acknowledgment or by the end of a read that returned it, whichever
+comes first.  An indeterminate write therefore counts once it has been read, and a failed write
+never counts.  The initial value (null) takes effect before everything else.
 
-A read is **stale** if its value had certainly been overwritten before it began; its age is the time in
-between.  The age is a lower bound: the true one may be greater, never smaller.
+A read is **stale** if its value had certainly been overwritten before it began, and its age is the
+time in between.  The age is a lower bound on the true staleness.
 
-If there is a bound, an older read is the anomaly ``stale-beyond-bound``.  With any promise these are
-anomalies, too: to read a value that nobody ever tried to write (``garbage-read``), whose write began
-only later (``future-read``), or of which all writes had failed (``failed-write-visible``).  Reads of
-a value that was written more than once are not judged (``ambiguous``).
+If a bound is set, an older read is a ``stale-beyond-bound`` anomaly.  With or without a bound, it
+is an anomaly to read a value that was never written (``garbage-read``), whose write began later
+(``future-read``), or whose writes all failed (``failed-write-visible``).  Reads of a value that was
+written more than once are not checked, and are counted as ``ambiguous``.
 
-``stats``: reads, stale, stale_share, ambiguous, bound_s, beyond_bound, worst_s, ages_s (quantiles of
-the ages of stale reads), nodes (for each the reads, the stale ones and the worst age).
+``stats`` contains reads, stale, stale_share, ambiguous, bound_s, beyond_bound, worst_s, ages_s
+(quantiles of the ages of stale reads) and nodes (each node's reads, stale reads and worst age).
 """
 
 from __future__ import annotations
@@ -61,7 +62,8 @@ class StaleRead(msgspec.Struct, frozen=True):
     """A read of an overwritten value.
 
     Attributes:
-        invoke: of the read; ``end`` its completion.
+        invoke: the invocation of the read.
+        end: the completion of the read.
         newer: the write that had certainly overwritten the value.
         since: the event by which that write had taken effect.
     """
@@ -74,7 +76,7 @@ class StaleRead(msgspec.Struct, frozen=True):
 
     @property
     def age_ns(self) -> int:
-        """For how long the value had been overwritten when the read began."""
+        """How long the value had been overwritten when the read began."""
         return max(0, self.invoke.time_ns - self.since.time_ns)
 
 
@@ -82,8 +84,9 @@ class _Write(msgspec.Struct):
     """The write of a value, and the event by which it had taken effect.
 
     Attributes:
-        invoke: of the only attempt that did not fail.
-        effective_at: index of the event by which it had taken effect; NEVER if nothing shows that.
+        invoke: the invocation of the only attempt that did not fail.
+        effective_at: the index of the event by which it had taken effect, or NEVER if there is
+            none.
     """
 
     invoke: Op
@@ -91,12 +94,11 @@ class _Write(msgspec.Struct):
 
 
 class StalenessChecker:
-    """Measures how stale reads are, and compares that with a bound if there is one.
+    """Measures how stale reads are, and compares the age with an optional bound.
 
     Args:
-        bound_s: greatest allowed age of a stale read in seconds; None allows any.
-
-    The option ``staleness-bound`` of ``check`` overrides it.
+        bound_s: the maximum age of a stale read in seconds, or None for no limit.  The option
+            ``staleness-bound`` of ``check`` overrides it.
     """
 
     def __init__(self, *, bound_s: float | None = None) -> None:
@@ -108,12 +110,16 @@ class StalenessChecker:
         all_reads = ReadAges()
         for key, part in history.by_key().items():
             if budget.exceeded():
-                undecided = f"from key {show(key)} on"
-                return unknown("budget", "undecided within the budget", undecided=(undecided,))
+                undecided = f"key {show(key)} and all later keys"
+                return unknown(
+                    "budget",
+                    f"the checker ran out of {budget.why() or 'time'}",
+                    undecided=(undecided,),
+                )
             all_reads.add_key(key, part)
         beyond_bound = [read for read in all_reads.stale if read.age_ns > bound_ns]
         beyond_bound.sort(key=lambda read: -read.age_ns)
-        if len(beyond_bound) > ANOMALIES_MAX:  # list the worst ones, and the first of the run
+        if len(beyond_bound) > ANOMALIES_MAX:  # list the earliest read, then the worst ones
             first = min(beyond_bound, key=lambda read: read.end.index)
             beyond_bound = [first, *(read for read in beyond_bound if read is not first)]
         anomalies = [_beyond_bound(read, bound) for read in beyond_bound[:ANOMALIES_MAX]]
@@ -147,7 +153,7 @@ class StalenessChecker:
 
 
 class ReadAges:
-    """The reads of several keys."""
+    """Collects the reads of all keys, and their ages."""
 
     def __init__(self) -> None:
         self.nodes: dict[str, dict[str, Any]] = {}
@@ -163,8 +169,8 @@ class ReadAges:
                 attempts.setdefault(freeze(invoke.value), []).append((invoke, end))
             elif invoke.f != "read":
                 raise RequestError(
-                    f"event {invoke.index}: staleness is measured of reads and writes, not of "
-                    f"{invoke.f!r}"
+                    f"event {invoke.index}: the staleness checker supports only read and "
+                    f"write, not {invoke.f!r}"
                 )
             elif end is not None and end.type == "ok":
                 reads.append((invoke, end, freeze(end.value)))
@@ -197,7 +203,7 @@ class ReadAges:
 def _writes(
     attempts: Mapping[Any, Sequence[tuple[Op, Op | None]]],
 ) -> tuple[dict[Any, _Write], set[Any]]:
-    """The values with one write that did not fail, and those with several."""
+    """Return the writes of values with one non-failed attempt, and the values with several."""
     writes: dict[Any, _Write] = {}
     ambiguous_values: set[Any] = set()
     for value, value_attempts in attempts.items():
@@ -214,10 +220,10 @@ def _writes(
 
 
 def _overwritten(writes: Mapping[Any, _Write]) -> dict[Any, _Write]:
-    """For each value, the initial one included, the first write that certainly overwrote it."""
+    """Map each value, including the initial one, to the first write that certainly overwrote it."""
     ordered = sorted(writes.items(), key=lambda item: item[1].invoke.index)
     invocations = [write.invoke.index for _, write in ordered]
-    # For each position, the write from there on that took effect first.
+    # For each position, the write at or after it that took effect first.
     first_effective = partial(min, key=lambda write: write.effective_at)
     next_effective = list(
         accumulate((write for _, write in reversed(ordered)), first_effective)

@@ -1,4 +1,4 @@
-"""Counts operations by function and outcome.  Always valid."""
+"""Count operations by function and outcome.  The verdict is always valid."""
 
 from __future__ import annotations
 
@@ -13,10 +13,11 @@ COMPLETIONS = ("ok", "fail", "info")
 
 
 class StatsChecker:
-    """Counts by function and outcome.
+    """Counts operations by function and outcome.
 
-    ``stats`` is {"total": counts, "by_f": {f: counts}, "errors": {word: number}}, where counts is
-    {"invoke": n, "ok": n, "fail": n, "info": n} and an error's word is the text before its colon.
+    ``stats`` is {"total": counts, "by_f": {f: counts}, "errors": {code: number}}, where counts is
+    {"invoke": n, "ok": n, "fail": n, "info": n}.  The code of an error is the text before its
+    colon.
     """
 
     def check(self, history: History, options: Mapping[str, Any], budget: Budget) -> Result:
@@ -35,8 +36,8 @@ class StatsChecker:
         }
         return Result(
             verdict=VALID,
-            summary=f"{total['invoke']} operations: {total['ok']} ok, {total['fail']} failed, "
-            f"{total['info']} of unknown outcome",
+            summary=f"{total['invoke']:,} operations: {total['ok']:,} ok, {total['fail']:,} failed, "
+            f"{total['info']:,} indeterminate",
             stats={
                 "total": total,
                 "by_f": dict(sorted(by_f.items())),

@@ -1,7 +1,7 @@
-"""Times in sentences, with as few digits as are needed to distinguish them, but at least three.
+"""Format times with just enough decimals to distinguish them, but at least three.
 
-The author of one part of a sentence does not know the times in the rest of it.  So each time is
-written in full, and ``Anomaly`` and ``Result`` remove the digits that make no difference:
+Code that writes one part of a sentence does not have the times in the other parts.  Each time is
+therefore written in full, and ``Anomaly`` and ``Result`` remove the unnecessary digits:
 
     >>> shorten_times([f"written by {exact(60_000_100)}, read at {exact(60_000_400)}"])
     ['written by 0.0600001 s, read at 0.0600004 s']
@@ -19,12 +19,12 @@ from splitbrain.history.op import Op
 
 DIGITS_MIN: Final = 3
 DIGITS_MAX: Final = 9
-"""A nanosecond."""
+"""Nanosecond precision."""
 _EXACT: Final = re.compile(r"\b(\d+)\.(\d{9}) s\b")
 
 
 def when(op: Op) -> str:
-    """The time of an event; its number if the history has no times."""
+    """Return the time of an event, or its number if the history has no times."""
     return time_or_event(op.time_ns, op.index)
 
 
@@ -42,7 +42,7 @@ def exact(time_ns: int) -> str:
 
 
 def shorten_times(texts: Sequence[str]) -> list[str]:
-    """Texts that are read together, with times as short as possible while different ones differ."""
+    """Round the times in related texts to the fewest digits that keep different times distinct."""
     times = {
         int(seconds + fraction) for text in texts for seconds, fraction in _EXACT.findall(text)
     }
@@ -56,7 +56,7 @@ def shorten_times(texts: Sequence[str]) -> list[str]:
 
 
 def _seconds(time_ns: int, digits: int) -> str:
-    """Rounded by integer arithmetic, as a time since 1970 has more digits than a float."""
+    """Round with integer arithmetic, because a Unix time in nanoseconds exceeds a float's precision."""
     unit_ns = 10 ** (DIGITS_MAX - digits)
     seconds, fraction = divmod((time_ns + unit_ns // 2) // unit_ns, 10**digits)
     return f"{seconds}.{fraction:0{digits}d} s"

@@ -1,10 +1,11 @@
-"""Replies that cannot be decoded to a value, so that nobody can have written it.
+"""Report responses that cannot be decoded, and therefore hold a value that no client wrote.
 
-A completion reports one by the error code ``undecodable`` and by ``ext.undecodable``: {"seen": as
-text, "key": if the operation has none}.  The system replied, so this is no outage; the value is wrong
-whatever else the history shows: anomaly ``garbage-read``.
+A completion reports such a response with the error code ``undecodable`` and with
+``ext.undecodable``, which is {"seen": the response as text, "key": the key if the operation has
+none}.  The system did respond, so this is not an outage.  The value is wrong whatever else the
+history contains, and the anomaly is ``garbage-read``.
 
-``stats``: {"undecodable": number of such replies}.
+``stats`` is {"undecodable": the number of such responses}.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from splitbrain.history.history import History
 from splitbrain.history.op import Op
 
 UNDECODABLE: Final = "undecodable"
-"""The error code, the name in ``ext``, and the name of the checker."""
+"""The error code, the field in ``ext``, and the name of the checker."""
 
 
 class UndecodableChecker:
@@ -38,7 +39,7 @@ class UndecodableChecker:
 
 
 def undecodable(end: Op) -> Mapping[str, Any] | None:
-    """What a completion reports about an undecodable reply; None if it had none."""
+    """Return the details of an undecodable response, or None if the completion reports none."""
     details = None if end.ext is None else end.ext.get(UNDECODABLE)
     return details if isinstance(details, Mapping) else None
 

@@ -1,23 +1,24 @@
-"""Unexpected exceptions of clients, by class, with a count and an example.
+"""Group the unexpected exceptions of clients by class, with a count and an example for each.
 
-A client reports a failure or an unknown outcome by a code, a short word such as ``no-leader`` or
-``timeout``.  After any other exception the operation is ``info``, and the history has the exception's
-class:
+A client reports a failure or an unknown outcome with a short code, such as ``no-leader`` or
+``timeout``.  Any other exception makes the operation ``info``, and the history records the
+exception's class:
 
-    error                              class               harness problem
-    timeout: no answer                 - (expected)
-    ConnectionResetError: by peer      ConnectionResetError  no: the network, unclassified
-    KeyError: 'value'                  KeyError              yes: a bug in the client
-    no-client: KeyError: 'port'        KeyError              yes
-    no-client: Definite: refused       - (expected)
+    error                            class                 bug in the test?
+    timeout: no answer               - (expected)
+    ConnectionResetError: by peer    ConnectionResetError  no, an unclassified network error
+    KeyError: 'value'                KeyError              yes, in the client
+    no-client: KeyError: 'port'      KeyError              yes
+    no-client: Definite: refused     - (expected)
 
-Each unexpected exception leaves the other checkers with an operation of unknown outcome, so look at
-them.  An exception that Python raises for a programmer's mistake means that the *test* is broken, not
-the system.
+Each unexpected exception leaves the other checkers with an indeterminate operation, so they are
+worth investigating.  An exception that Python raises for a programming error means that the *test*
+is broken, not the system.
 
-``stats``: {"unhandled": [{"class", "count", "example", "op", "harness"}], "harness_problems": n},
-most frequent first; ``op`` is the index of the first completion, ``n`` the number of operations
-concerned.  The verdict is always valid, unless the option ``unhandled`` of ``check`` is ``fail``.
+``stats`` is {"unhandled": [{"class", "count", "example", "op", "harness"}], "harness_problems": n},
+with the most frequent class first.  ``op`` is the index of the first completion with that class,
+and ``n`` is the number of operations that failed because of bugs in the test.  The verdict is
+always valid, unless the option ``unhandled`` of ``check`` is ``fail``.
 """
 
 from __future__ import annotations
@@ -34,18 +35,18 @@ from splitbrain.history.history import History
 from splitbrain.history.op import NEMESIS, Op
 
 MISTAKE: Final = "mistake"
-"""The entry of ``ext`` with an error caused by a bug in a plug-in, with the plug-in's file and line."""
+"""The ``ext`` field that describes an error caused by a plugin's bug, with its file and line."""
 
 EXAMPLE_MAX: Final = 300
 _CODE: Final = re.compile(r"[a-z0-9][a-z0-9-]*")
 _CLASS: Final = re.compile(r"[A-Za-z_][\w.]*")
 _EXPECTED_CLASSES: Final = frozenset({"Definite", "Undetermined"})
 _ENVIRONMENT_ERRORS: Final = (OSError, EOFError, TimeoutError, MemoryError, UnicodeDecodeError)
-"""Builtin exceptions that the environment causes, not a bug."""
+"""Built-in exceptions that are caused by the environment, not by a bug."""
 
 
 class UnhandledChecker:
-    """Unexpected exceptions of clients, by class."""
+    """Groups the unexpected exceptions of clients by class."""
 
     def check(self, history: History, options: Mapping[str, Any], budget: Budget) -> Result:
         groups: dict[str, list[Op]] = {}
@@ -85,7 +86,7 @@ class UnhandledChecker:
 
 
 def error_class(error: str) -> str | None:
-    """The class of the exception in an error text; None if it is an expected code.
+    """Return the exception class named in an error, or None if the error is an expected code.
 
     >>> error_class("KeyError: 'value'"), error_class("no-leader: by n1")
     ('KeyError', None)
@@ -102,7 +103,7 @@ def error_class(error: str) -> str | None:
 
 
 def is_mistake(name: str) -> bool:
-    """Whether Python raises this class for a bug in a program.
+    """Return whether Python raises this exception class for programming errors.
 
     >>> is_mistake("KeyError"), is_mistake("ConnectionResetError"), is_mistake("RpcError")
     (True, False, False)

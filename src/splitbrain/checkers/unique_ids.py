@@ -1,16 +1,16 @@
-"""``unique-ids``: no two successful operations return the same id.
+"""``unique-ids``: no two successful operations return the same ID.
 
-Each ok ``generate`` returns an id.  Operations that failed or whose outcome is unknown returned none
-and do not count.  The anomaly ``duplicate-id`` lists the operations that returned the same id, in
-order.
+Each successful ``generate`` returns an ID.  Failed and indeterminate operations return none and are
+ignored.  A ``duplicate-id`` anomaly lists the operations that returned the same ID, in order.
 
-    >>> h = History([Op(process=0, type="invoke", f="generate"),
-    ...              Op(process=0, type="ok", f="generate", value=7)])
-    >>> UniqueIdsChecker().check(h, {}, Budget()).stats["range"]
-    [7, 7]
+>>> h = History([Op(process=0, type="invoke", f="generate"),
+...              Op(process=0, type="ok", f="generate", value=7)])
+>>> UniqueIdsChecker().check(h, {}, Budget()).stats["range"]
+[7, 7]
 
-``stats``: attempted_count, acknowledged_count, duplicated_count, duplicated ([id, how often], the
-most frequent first), range (least and greatest id, null where they cannot be compared).
+``stats`` contains attempted_count, acknowledged_count, duplicated_count, duplicated (pairs of an ID
+and its count, most frequent first) and range (the smallest and largest ID, or null if the IDs
+cannot be compared).
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ Generated = tuple[Op, Op]
 
 
 class UniqueIdsChecker:
-    """No id was returned twice."""
+    """No ID was returned twice."""
 
     def check(self, history: History, options: Mapping[str, Any], budget: Budget) -> Result:
         attempted = 0

@@ -1,7 +1,7 @@
 """The result of a checker: one of three verdicts, with evidence.
 
-``unknown`` is never reported as valid.  Merged results have the worst verdict, so that a checker that
-gave up never hides an anomaly that another one found.
+``unknown`` is never reported as valid.  A merged result has the worst verdict of its parts, so a
+checker that gave up never hides an anomaly that another one found.
 
     >>> worst([VALID, UNKNOWN, VALID])
     'unknown'
@@ -35,8 +35,9 @@ class Step(msgspec.Struct, frozen=True):
     """One line of the evidence for an anomaly, such as ``process 6 wrote 103``.
 
     Attributes:
-        op: the index of the event that the line describes.
-        time_ns: the time of that event; negative if the history has no times.
+        op: the index of the event that the line describes, or -1 for a conclusion.  Conclusions are
+            printed last, with the label ``because``.
+        time_ns: the time of that event.  It is negative if the history has no times.
         text: what happened.  It contains no time, because the time is printed in front of it.
     """
 
@@ -46,15 +47,16 @@ class Step(msgspec.Struct, frozen=True):
 
 
 class Anomaly(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """One violation.
+    """One violation of a guarantee.
 
     Attributes:
-        kind: a fixed word such as ``stale-read``, ``lost-write``, ``node-crash``.
-        explanation: a sentence with the operations' processes, values and times.
-        ops: indexes of the few events that matter, in order.
-        key: the object concerned, or None.
-        picture: data for a drawing (JSON-able); its form depends on the kind.
-        steps: the evidence as short lines, which the verdict prints in time order.
+        kind: a fixed name, such as ``stale-read``, ``lost-write`` or ``node-crash``.
+        explanation: a few sentences that name the processes, values and times involved.
+        ops: the indexes of the relevant events, in order.
+        key: the affected object, or None.
+        picture: JSON-serializable data for the report's diagram.  Its form depends on the kind.
+        steps: the evidence as short lines, which the verdict prints in time order.  Without steps,
+            the verdict prints the explanation.
     """
 
     kind: str
@@ -69,7 +71,7 @@ class Anomaly(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     @property
     def blamed(self) -> int | None:
-        """Index of an event of the impossible operation, if the checker names it."""
+        """The index of an event of the offending operation, if the checker identified one."""
         op = self.picture.get("op") if isinstance(self.picture, Mapping) else None
         return op if isinstance(op, int) else None
 
@@ -77,10 +79,10 @@ class Anomaly(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 def sort_anomalies(
     anomalies: Iterable[Anomaly], parts: Mapping[str, Result] = {}
 ) -> tuple[Anomaly, ...]:
-    """Sorted by the ranks of their kinds (see ``kinds``), then by when they became visible.
+    """Sort anomalies by the rank of their kind (see ``kinds``), then by when they became visible.
 
-    The first crash of a node comes second, next to the anomaly that it may have caused.  ``parts``
-    are the results, by checker, that the anomalies come from.
+    The first node crash is placed second, next to the anomaly that it may have caused.  ``parts``
+    maps checker names to the results that the anomalies come from.
 
     >>> kinds = ["wrong-total", "node-crash", "lost-write", "stale-read"]
     >>> anomalies = [Anomaly(kind=kind, explanation="") for kind in kinds]
@@ -111,14 +113,16 @@ class Result(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     Attributes:
         verdict: valid, invalid or unknown.
-        summary: one sentence.
-        reason: for unknown, a fixed word: ``budget``, ``vacuous``, ``no-effect`` ...
-        anomalies: the evidence; not empty when invalid.
-        stats: figures (JSON-able).
-        kernel: which engine ran, such as ``zones`` or ``wgl``.
-        assumed: assumptions on which the verdict rests.
-        undecided: what could not be decided, such as keys that exceeded their budget.
-        checkers: the results by name, if this one is composed of several.
+        summary: a short description.  For a valid verdict, its first clause becomes the headline if
+            it has at most 14 words.
+        reason: for an unknown verdict, a fixed name such as ``budget``, ``vacuous`` or
+            ``no-effect``.
+        anomalies: the evidence.  An invalid result needs at least one anomaly.
+        stats: JSON-serializable statistics.
+        kernel: the engine that ran, such as ``zones`` or ``wgl``.
+        assumed: the assumptions on which the verdict depends.
+        undecided: the parts that could not be decided, such as keys that exceeded their budget.
+        checkers: the results of the individual checkers by name, if this result combines several.
     """
 
     verdict: Verdict
@@ -136,7 +140,7 @@ class Result(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     @property
     def evidence(self) -> tuple[Anomaly, ...]:
-        """The anomalies of all parts, or of this result if it has none, the most telling first."""
+        """The anomalies of all parts (or of this result, if it has no parts), sorted by rank."""
         parts = self.checkers.values()
         return sort_anomalies(
             (anomaly for part in parts for anomaly in part.evidence)
@@ -148,14 +152,15 @@ class Result(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 def _shorten_times(record: Anomaly | Result, name: str) -> None:
     text = getattr(record, name)
-    if isinstance(text, str):  # ``result_problems`` reports anything else
+    if isinstance(text, str):  # ``result_problems`` reports other types
         msgspec.structs.force_setattr(record, name, shorten_times([text])[0])
 
 
 class CheckSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """The ``options`` of ``Checker.check`` that bundled checkers read; most are flags of ``check``.
+    """The ``options`` of ``Checker.check`` that bundled checkers read.
 
-    They override the arguments with which a checker was created.  Each checker describes its own.
+    Most correspond to flags of ``splitbrain check``.  They override the arguments with which a
+    checker was created, and each checker documents the ones that it uses.
 
     >>> CheckSettings.of({"converge-seconds": 3, "other": 1}, converge_seconds=1).converge_seconds
     3
@@ -173,7 +178,7 @@ class CheckSettings(msgspec.Struct, frozen=True, kw_only=True):
 
     @classmethod
     def of(cls, options: Mapping[str, Any], **arguments: Any) -> Self:
-        """The settings in ``options``, with the checker's own ``arguments`` for the missing ones."""
+        """Read the settings from ``options``, with the checker's own ``arguments`` as defaults."""
         for name, value in options.items():
             if (field := name.replace("-", "_")) in cls.__struct_fields__:
                 arguments[field] = value
@@ -181,12 +186,12 @@ class CheckSettings(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Checker(Protocol):
-    """Judges a history and nothing else: pure, with the same result for the same history."""
+    """Checks a history.  A checker is pure: the same history always gives the same result."""
 
     def check(self, history: History, options: Mapping[str, Any], budget: Budget) -> Result:
-        """Judge ``history`` within ``budget``."""
+        """Check ``history`` within ``budget``."""
 
 
 def worst(verdicts: Iterable[Verdict]) -> Verdict:
-    """The worst of some verdicts: invalid over unknown over valid; valid if there are none."""
+    """Return the worst verdict (invalid, then unknown, then valid), or valid if there are none."""
     return max(verdicts, key=_RANK.__getitem__, default=VALID)

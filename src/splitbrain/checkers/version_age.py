@@ -1,21 +1,21 @@
-"""How old was the version of a stale read?  For reads that any replica may serve.
+"""Measure the age of the versions used by stale reads, which any replica may serve.
 
-The timestamp replay checks whether such a read returned the value of its version; this checker
-measures how far the version lagged.  A version is *certainly outdated* once a client got a larger
-timestamp:
+The timestamp checker verifies that such a read returned the right value for its version.  This
+checker measures how far the version lagged.  A version is *certainly outdated* once a client has
+received a larger timestamp:
 
     txn   |-----| start 90                       90 was allocated by the end of it, so a read at 80
     read               |--| version 80           here lags by at least the time in between
 
-The age is a lower bound: the true one may be greater, never smaller.
+The age is a lower bound on the true lag.
 
-If there is a bound, an older read is the anomaly ``stale-beyond-bound``, unless a fault *hindered*
-it: one that was active, or healed for less time than the bound.  A replica that is cut off may lag
-without limit, but it must not return wrong values.
+If a bound is set, an older read is a ``stale-beyond-bound`` anomaly, unless it was *hindered* by a
+fault that was active or had been healed for less time than the bound.  A partitioned replica may
+lag without limit, but it must not return wrong values.
 
-``stats``: reads, hindered, bound_s, beyond_bound, worst_s (of all), ages_s (quantiles of reads that
-no fault hindered), not_ready (reads that failed because no replica was ready), nodes (for each the
-reads and the worst age).
+``stats`` contains reads, hindered, bound_s, beyond_bound, worst_s (over all reads), ages_s
+(quantiles for unhindered reads), not_ready (reads that failed because no replica was ready) and
+nodes (each node's reads and worst age).
 """
 
 from __future__ import annotations
@@ -49,11 +49,13 @@ NOT_READY: Final = "data-not-ready"
 
 
 class StaleVersion(msgspec.Struct, frozen=True):
-    """A read at a version.
+    """A read at a past version.
 
     Attributes:
-        invoke: of the read; ``end`` its completion.
-        past: the first completion with a larger timestamp; None if there was none before the read.
+        invoke: the invocation of the read.
+        end: the completion of the read.
+        past: the first completion with a larger timestamp, or None if there was none before the
+            read.
     """
 
     invoke: Op
@@ -62,15 +64,15 @@ class StaleVersion(msgspec.Struct, frozen=True):
 
     @property
     def age_ns(self) -> int:
-        """For how long the version had certainly been outdated when the read began."""
+        """How long the version had certainly been outdated when the read began."""
         return 0 if self.past is None else max(0, self.invoke.time_ns - self.past.time_ns)
 
 
 class VersionAgeChecker:
-    """Measures the age of the versions of stale reads, and compares it with a bound if there is one.
+    """Measures the age of the versions of stale reads, and compares it with an optional bound.
 
     Args:
-        bound_s: greatest age in seconds while no fault hinders; None allows any.
+        bound_s: the maximum age in seconds of an unhindered read, or None for no limit.
     """
 
     def __init__(self, *, bound_s: float | None = None) -> None:
@@ -114,7 +116,7 @@ class VersionAgeChecker:
 
 
 def stale_versions(history: History) -> Sequence[StaleVersion]:
-    """The successful reads at a version from any replica; O(n log n)."""
+    """Return the successful stale reads with their ages, in O(n log n) time."""
     timestamps: list[tuple[int, Op]] = []
     reads: list[tuple[Op, Op, int]] = []
     for invoke, end in history.invocations():
@@ -126,7 +128,7 @@ def stale_versions(history: History) -> Sequence[StaleVersion]:
         elif ext.get("read_from") == "stale" and end.type == "ok":
             reads.append((invoke, end, ext["version"]))
     timestamps.sort(key=lambda pair: pair[0])
-    # For each timestamp, the earliest completion of all from there on.
+    # For each timestamp, the earliest completion with that timestamp or a larger one.
     first_completed = partial(min, key=lambda op: op.index)
     next_completions = list(
         accumulate((end for _, end in reversed(timestamps)), first_completed)

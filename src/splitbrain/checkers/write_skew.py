@@ -1,10 +1,11 @@
 """``write-skew``: at least one member of each pair is always on.
 
-A transaction switches one member off only if it read that the other is on.  Two such transactions at
-once, each with a snapshot of its own, switch both off.  Snapshot isolation allows that, and it is
-only counted in ``stats.lawful``.  In a serializable system it is the anomaly ``write-skew``.
+A transaction switches one member off only after reading that the other is on.  Two concurrent
+transactions, each with its own snapshot, can switch both off.  Snapshot isolation allows this, so
+at that level it is only counted in ``stats.lawful``.  In a serializable system it is a
+``write-skew`` anomaly.
 
-An ok ``read`` of a pair is [on, on].
+A successful ``read`` of a pair returns [on, on], with one flag for each member.
 """
 
 from __future__ import annotations

@@ -593,7 +593,7 @@ def _unknown_opening(result: Result) -> tuple[str, list[Line]]:
             title, clauses = head, [*filter(None, [detail]), *clauses[1:]]
     elif reason not in REASONS:
         title, clauses = _take_headline(clauses, title)
-    lines = _labeled("details", clauses)
+    lines = _labeled("details", (clause for clause in clauses if clause != title))
     return title, lines if reason in REASONS else [("reason", reason), *lines]
 
 

@@ -1,22 +1,23 @@
-"""The linearizability checker: decides each key separately, by the fastest engine and within a budget.
+"""The linearizability checker, which decides each key separately with the fastest engine.
 
-A history is linearizable if and only if the part of each object is (locality, Herlihy & Wing 1990),
-and each key is an object.  For each key ``auto`` takes the first engine that applies:
+A history is linearizable if and only if the history of each object is (locality, Herlihy & Wing
+1990), and each key is an object.  For each key, ``auto`` uses the first engine that applies:
 
 1. ``zones`` for a register, if each value that is read was written once: O(n log n);
-2. ``distinct`` for a queue, stack, set or lock, if few elements were put in twice;
+2. ``distinct`` for a queue, stack, set or lock, if few elements were inserted twice;
 3. ``jit`` for the register family;
 4. ``wgl`` for any other model.
 
-In a first round every key gets a limited number of steps, the shortest keys first, so that one hard
-key does not use up the time of many easy ones.  The hard keys are then searched for contradictions of
-two or three calls (``contradiction``), and share the time that is left (``try_in_rounds``).
+In the first round, every key gets a limited number of steps, starting with the shortest keys.  This
+keeps one hard key from using up the time of many easy ones.  The hard keys are then searched for
+contradictions among two or three calls (``contradiction``), and share the remaining time
+(``try_in_rounds``).
 
-The first key that is not linearizable settles the verdict.  The first round continues, to report all
-keys with an obvious violation; hard keys get HARD_SECONDS more.
+The first key that is not linearizable settles the verdict.  The first round still continues, in
+order to report all keys with an obvious violation, and the hard keys get another HARD_SECONDS.
 
-The first few broken keys are reported with a picture, up to KEYS_LISTED with a sentence, and the
-others are counted.  The calls of a key are kept in memory only while it is undecided.
+The first few invalid keys are reported with a diagram, up to KEYS_LISTED with an explanation, and
+the rest are only counted.  The calls of a key stay in memory only while it is undecided.
 """
 
 from __future__ import annotations
@@ -73,38 +74,41 @@ SEARCHES: Final[Mapping[str, Callable[..., Outcome]]] = {
 ENGINES: Final = ("auto", "zones", "distinct", *SEARCHES)
 STEPS_FIRST: Final = 20_000
 FIRST_SHARE: Final = 1 / 64
-"""The share of the remaining time that a key may use in the first round, if there are few keys."""
+"""The fraction of the remaining time that a key may use in the first round, if there are few keys."""
 FIRST_SECONDS: Final = 1.0
-"""The most that it may use then, as the cost of a step varies."""
+"""The time limit for a key in the first round.  It is needed because the cost of a step varies."""
 HARD_SECONDS: Final = 1.0
-"""Time for all hard keys together once another key is known to be broken."""
+"""The total time for all hard keys once another key is known to be invalid."""
 EASY_KEY_SECONDS: Final = 0.02
-"""Time for each further key after that; an easy one needs less."""
+"""The time for each further key after ``HARD_SECONDS`` is used up.  An easy key needs less."""
 EXPLAIN_SHARE: Final = 0.1
-"""The share of the time that is reserved for explanations."""
+"""The fraction of the time that is reserved for explanations."""
 EXPLAIN_SECONDS: Final = 10.0
-"""The most that explanations may take; each broken key gets half of what is left."""
+"""The time limit for all explanations.  Each invalid key gets half of what is left."""
 PICTURES: Final = 5
-"""The number of broken keys that are reported with a picture."""
+"""The number of invalid keys that are reported with a diagram."""
 KEYS_LISTED: Final = 1_000
 
 
 class LinearizableChecker:
     """Each operation has a linearization point between its invocation and its completion.
 
+    Options of ``check`` override the arguments of the same name.  The option ``file`` is for
+    histories recorded by other programs.  With it, a value that a bundled model would ignore is
+    rejected, and the verdict is unknown if no operation observed the state.
+
+    If the verdict is valid, ``stats["crashed_needed"]`` counts the indeterminate operations that
+    must have taken effect to explain the reads, and ``stats["needed"]`` lists the indexes of some
+    of them.  For any verdict, the result's ``longest_order()`` returns the operations in an order
+    that fits.
+
     Args:
         model: a model, or the name of one.
-        key_seconds: most time for one attempt at a key, if less than its share of the budget.
-        witness: if the history is valid, show an order of each key in ``stats["witness"]``.
-        order: the field of completions by which the server tells the order, such as ``revision``; by
-            default the model's ``ordered_by``, if it has one.
-
-    The options of these names of ``check`` override them.  The option ``file`` is for histories of
-    other programs: a value that a bundled model would ignore is rejected, and the verdict is unknown if
-    no operation observed the state.  If the verdict is valid,
-    ``stats["crashed_needed"]`` counts the operations of unknown outcome that must have taken effect to
-    explain the reads, and ``stats["needed"]`` lists the indexes of some.  Whatever the verdict is, the
-    result's ``longest_order()`` gives the operations in an order that fits.
+        key_seconds: the time limit for one attempt at a key.  It applies if it is less than the
+            key's part of the budget.
+        witness: if the history is valid, put an order for each key in ``stats["witness"]``.
+        order: the field of completions in which the server reports the order, such as ``revision``.
+            It defaults to the model's ``ordered_by``, if there is one.
     """
 
     greedy = True
@@ -169,7 +173,8 @@ class LinearizableChecker:
             verdict = INVALID
             anomalies = tuple(keys.misordered.values())
             summary = (
-                f"{keys.order_field} contradicts the operations: {anomalies[0].explanation}"
+                f"the reported {keys.order_field} contradicts the operations: "
+                f"{anomalies[0].explanation}"
             )
         elif (
             withheld := _why_unknown(keys, settings.order if settings.file else None)
@@ -210,8 +215,8 @@ class LinearizableChecker:
         return result
 
     def decide_instants(self, history: History, budget: Budget) -> tuple[str, Any]:
-        """Whether some order of simultaneous events explains a file; see ``coarse_clocks``."""
-        # This module loads numpy.
+        """Decide whether some order of simultaneous events explains a file.  See ``coarse_clocks``."""
+        # Imported here because it loads numpy.
         from splitbrain.checkers.linearizable.coarse_clocks import decide_instants
 
         def run(model: Model) -> tuple[str, Any]:
@@ -224,11 +229,12 @@ class LinearizableChecker:
 def _prepared(
     history: History, model: Model, order: str | None, *, is_file: bool
 ) -> tuple[History, Model]:
-    """The history as the model reads it, and the model for it."""
-    model.init()  # a wrong initial state is reported even if no operation needs it
+    """Adapt the history and the model to each other, and return both."""
+    model.init()  # report an invalid initial state even if no operation needs it
     if order is not None and not any(has_version(op, order) for op in history):
         raise RequestError(
-            f"no completion has a field {order!r} in its ext, or in a map as value"
+            f"cannot order operations by {order!r}: no completion has that field in its ext "
+            "or in its value"
         )
     ordered_by = getattr(model, "ordered_by", None)
     field = order or ordered_by
@@ -244,7 +250,7 @@ def _prepared(
 
 @contextmanager
 def _original_events(history: History) -> Iterator[None]:
-    """Errors name the event as it is in the history, which a model may have rewritten."""
+    """Make errors refer to the original event, which a model may have rewritten."""
     try:
         yield
     except BadOperation as error:
@@ -254,7 +260,7 @@ def _original_events(history: History) -> Iterator[None]:
 
 
 def _why_unknown(keys: _Keys, requested_order: str | None) -> tuple[str, str] | None:
-    """The reason and the summary if keys without a violation still do not make a valid verdict.
+    """Return the reason and summary if the verdict is unknown although no violation was found.
 
     Raises:
         RequestError: the requested order applies to no operation.
@@ -275,9 +281,9 @@ def _why_unknown(keys: _Keys, requested_order: str | None) -> tuple[str, str] | 
         )
     if requested_order is not None and keys.is_observed and not keys.versions_used:
         raise RequestError(
-            f"--order {requested_order} has no effect: no successful change has that field, and in "
-            "other responses it may belong to the result; leave it out, or set ordered_by in a custom "
-            "model"
+            f"--order {requested_order} has no effect: no successful update has that field, "
+            "and in other responses it may be part of the result. Remove --order, or set "
+            "ordered_by in a custom model"
         )
     if keys.operations and not keys.is_observed:
         what = "a fence" if model.name == "fenced-lock" else f"the state of the {model.name}"
@@ -287,7 +293,7 @@ def _why_unknown(keys: _Keys, requested_order: str | None) -> tuple[str, str] | 
 
 
 def _anomalies(keys: _Keys, model: Model, budget: Budget) -> tuple[Anomaly, ...]:
-    """The violations of the broken keys, in the order of the events that show them."""
+    """Explain the violations of the invalid keys, in the order in which they became visible."""
     budget = budget.part(EXPLAIN_SECONDS)
     anomalies: list[Anomaly] = []
     for key in sorted(keys.broken, key=keys.broken.__getitem__)[:KEYS_LISTED]:
@@ -307,17 +313,18 @@ class _Keys:
     """The keys of a history, and what is known about each.
 
     Attributes:
-        parts: key -> its history.
-        outcomes: key -> the last outcome for it; ``needed`` are indexes.
-        broken: key -> the event that shows the violation.
-        misordered: key -> how versions contradict its operations, unless it is broken.
-        operations: number of calls of all keys that were tried.
-        was_stopped: whether the budget ended the check from outside; decided keys stay decided.
+        parts: the history of each key.
+        outcomes: the latest outcome of each key.  Its ``needed`` holds event indexes.
+        broken: for each invalid key, the event that shows the violation.
+        misordered: for each otherwise valid key whose versions contradict its operations, the
+            anomaly.
+        operations: the number of operations on all keys that were attempted.
+        was_stopped: whether the budget interrupted the check.  Keys that were decided stay decided.
         keep_orders: whether outcomes keep their ``order``.
-        order_field: the field that has versions, see ``version_order``.
-        order_unchecked: number of keys whose versions were not decided.
-        versions_used: number of calls whose version counts.
-        versions_skipped: number of calls with a version that does not.
+        order_field: the field that holds versions.  See ``version_order``.
+        order_unchecked: the number of keys whose version order was not decided.
+        versions_used: the number of calls whose version was checked.
+        versions_skipped: the number of calls whose version was ignored.
         is_observed: whether some call is known to depend on the state.
     """
 
@@ -334,7 +341,7 @@ class _Keys:
         self._hard_s = HARD_SECONDS
 
     def decide(self, budget: Budget) -> None:
-        """Try all keys once, then the undecided ones until the budget ends."""
+        """Attempt every key once, then retry the undecided ones until the budget runs out."""
         short_first = sorted(self.parts, key=lambda key: len(self.parts[key]))
         if self.order_field is not None:
             short_first = [
@@ -355,7 +362,7 @@ class _Keys:
         try_in_rounds(list(self._calls), budget, self._attempt)
 
     def _decide_by_versions(self, key: Any, field: str, budget: Budget) -> bool:
-        """Whether the key is linearizable in the order of its versions."""
+        """Return whether the key is linearizable in the order of its versions."""
         calls = self.calls(key)
         versions = versions_of(calls, self.model, field)
         versioned = {c.begin for c in calls if not c.crashed and has_version(c.last, field)}
@@ -382,14 +389,14 @@ class _Keys:
                 key, calls, self.model, versions, outcome.blamed, field
             )
         if outcome.verdict != VALID or self.engine not in ("auto", "wgl"):
-            return False  # a requested engine decides too
+            return False  # an explicitly requested engine must also decide the key
         self.operations += _operation_count(calls)
         self._calls[key] = calls
         self._record(key, calls, outcome)
         return True
 
     def _attempt(self, key: Any, budget: Budget, steps_max: int | None = None) -> bool:
-        """Whether the key needs no further attempt."""
+        """Try to decide a key, and return whether it needs no further attempt."""
         if self.broken:
             if self._hard_s <= 0 and steps_max is None:
                 return True
@@ -412,7 +419,7 @@ class _Keys:
         return outcome.verdict != UNKNOWN or outcome.why == "memory"
 
     def _record(self, key: Any, calls: Calls, outcome: Outcome) -> None:
-        """Keep the outcome of a key, and its calls only if it is undecided."""
+        """Record the outcome of a key, and release its calls unless it is undecided."""
         self.outcomes[key] = msgspec.structs.replace(
             outcome,
             order=outcome.order if self.keep_orders else None,
@@ -433,13 +440,13 @@ class _Keys:
             )
 
     def calls(self, key: Any) -> Calls:
-        """The calls of a key, computed again if it was decided."""
+        """Return the calls of a key, recomputing them if they were released."""
         calls = self._calls.get(key)
         return calls_of(self.parts[key], self.model) if calls is None else calls
 
     def witnesses(self, budget: Budget) -> list[dict[str, Any]]:
         """An order of each key, if all are linearizable; without those that take too long to find."""
-        from splitbrain.checkers.linearizable.witness import witness  # rarely asked for
+        from splitbrain.checkers.linearizable.witness import witness  # rarely needed
 
         witnesses = []
         with suppress(BudgetExhausted):
@@ -450,23 +457,23 @@ class _Keys:
         return [shown for shown in witnesses if shown is not None]
 
     def undecided(self) -> list[tuple[str, str]]:
-        """The names of the undecided keys, and what ended the search in each."""
+        """Return the name of each undecided key, with the reason why its search ended."""
         keys = []
         for key in self.parts:
             outcome = self.outcomes.get(key)
             if outcome is None or outcome.verdict == UNKNOWN:
                 keys.append(
-                    (show(key), "not begun" if outcome is None else outcome.why or "time")
+                    (show(key), "not attempted" if outcome is None else outcome.why or "time")
                 )
         return keys
 
     def engines(self) -> str | None:
-        """The engines used; if there are broken keys, those that found the violations."""
+        """Return the engines that were used, or only those that found violations if there are any."""
         keys = self.broken or self.outcomes
         return "+".join(sorted({self.outcomes[key].engine for key in keys})) or None
 
     def stats(self) -> dict[str, Any]:
-        """The figures that every verdict has."""
+        """Return the statistics that are reported with every verdict."""
         outcomes = self.outcomes.values()
         decided_keys = [(key, self.outcomes[key]) for key in self.parts if key in self.outcomes]
         return {
@@ -489,7 +496,7 @@ class _Keys:
 def decide(
     calls: Calls, model: Model, engine: str, budget: Budget, steps_max: int | None = None
 ) -> Outcome:
-    """Decide the calls of one key by an engine, or by the first that applies.
+    """Decide the calls of one key with the given engine.  ``auto`` uses the first that applies.
 
     Raises:
         RequestError: the requested engine does not apply to these calls.
@@ -498,8 +505,8 @@ def decide(
         return check_zones(calls, model)
     if engine == "zones":
         raise RequestError(
-            "engine zones needs reads and writes only, and each value that is read written "
-            "once; use --engine auto"
+            "the zones engine supports only reads and writes, and every value that is read "
+            "must be written only once. Use --engine auto"
         )
     if engine in ("auto", "distinct"):
         distinct = _distinct(calls, model, budget, steps_max)
@@ -507,17 +514,20 @@ def decide(
             return distinct
     if engine == "distinct":
         raise RequestError(
-            "engine distinct cannot decide this history: it needs a queue, stack, set or lock that is "
-            "empty at first, with few repeated elements and few timeouts; use --engine auto"
+            "the distinct engine cannot decide this history: it needs an initially empty "
+            "queue, stack, set or lock with few repeated elements and few timeouts. Use "
+            "--engine auto"
         )
     register = jit_applies(model)
     if engine == "jit" and not register:
-        raise RequestError(f"engine jit does not know model {model.name}; use --engine auto")
+        raise RequestError(
+            f"the jit engine does not support the {model.name} model. Use --engine auto"
+        )
     if engine == "auto":
         engine = "jit" if register else "wgl"
     try:
         return SEARCHES[engine](calls, model, budget, steps_max)
-    except OverflowError:  # too many equal calls of unknown outcome
+    except OverflowError:  # too many identical indeterminate calls
         return Outcome(verdict=UNKNOWN, engine=engine, why="memory")
 
 
@@ -526,7 +536,7 @@ def _distinct(
 ) -> Outcome | None:
     if model.family in (None, "register"):
         return None
-    # Imported here, so that checks of registers start sooner.
+    # Imported here so that register checks start faster.
     from splitbrain.checkers.linearizable.distinct import check_distinct
 
     return check_distinct(calls, model, budget, steps_max)
@@ -547,7 +557,7 @@ def _validate_engine(engine: str) -> str:
 
 
 def _operation_count(calls: Calls) -> int:
-    """A drain is one operation, and several calls."""
+    """Count operations.  A drain is one operation, but consists of several calls."""
     return len({call.begin for call in calls})
 
 
@@ -556,9 +566,11 @@ def _key_count(number: int) -> str:
 
 
 def file_checker(
-    make_model: Callable[..., Model], words: str | None
+    make_model: Callable[..., Model], description: str | None
 ) -> Callable[..., LinearizableChecker]:
-    """Makes checkers of history files, described by ``words``; takes the options of both.
+    """Return a factory for checkers of history files, with ``description`` as its docstring.
+
+    The factory accepts the options of both the model and the checker.
 
     >>> checker = file_checker(OBJECTS["fifo-queue"], "A queue.")(initial=[1], engine="wgl")
     >>> checker.model.init(), checker.engine
@@ -576,7 +588,7 @@ def file_checker(
     own_options = [
         option for option in checker_parameters if option.name not in model_parameters
     ]
-    make_checker.__doc__ = words
+    make_checker.__doc__ = description
     make_checker.__signature__ = inspect.Signature([*model_parameters.values(), *own_options])  # type: ignore[attr-defined]
     return make_checker
 
@@ -588,19 +600,20 @@ PROBED_MAX: Final = 1_000
 
 
 def observes_state(calls: Calls, model: Model) -> bool:
-    """Whether the result of some completed call could have contradicted the model."""
+    """Return whether the result of any completed call could have contradicted the model."""
     actions = (call.action for call in calls if not call.crashed)
     observes = getattr(model, "observes", None)
     if observes is not None:
         return any(map(observes, actions))
     try:
         return _custom_model_observes(list(actions), model)
-    except RequestError:  # the model rejects an action in some state, so it depends on it
+    # The model rejects an action in some state, so the action depends on the state
+    except RequestError:
         return True
 
 
 def _custom_model_observes(actions: list[Action], model: Model) -> bool:
-    """Try each action at the start, after the earlier actions, and after itself."""
+    """Try each action in the initial state, after the earlier actions, and after itself."""
     kinds = observing_kinds(model)
     if any(action[0] in kinds for action in actions):
         return True
@@ -626,7 +639,10 @@ def _has_result(action: Action, *, nil_counts: bool) -> bool:
 
 CHECKERS = {"linearizable": LinearizableChecker}
 FILE_MODELS = {
-    name: file_checker(partial(make_model, name), f"One value a key: {', '.join(functions)}.")
+    name: file_checker(
+        partial(make_model, name),
+        f"One value per key, with the operations {', '.join(functions)}.",
+    )
     for name, functions in MODELS.items()
 } | {name: file_checker(model, model.__doc__) for name, model in OBJECTS.items()}
-"""What ``splitbrain check --model`` may name; found in each module of the checkers."""
+"""The models that ``splitbrain check --model`` accepts.  Any checker module can define some."""

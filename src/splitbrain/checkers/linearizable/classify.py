@@ -1,31 +1,31 @@
-"""Classifies a violation: gives it a kind and a sentence.
+"""Classify a linearizability violation, and describe it.
 
-===========================  ===================================================================
-``garbage-read``             a value was read that nobody ever tried to write
-``failed-write-visible``     a value was read of which all writes had failed
-``future-read``              a value was read before its write began
-``stale-read``               a value was read that had been overwritten before the read began
-``lost-write``               the same, and the overwriting value was acknowledged but never read
-``write-applied-twice``      a value was read, overwritten, and read again, though written once
-``not-linearizable``         none of these: no order explains all calls, though each pair may be fine
-===========================  ===================================================================
+- ``garbage-read``: a read returned a value that no operation tried to write.
+- ``failed-write-visible``: a read returned a value whose writes had all failed.
+- ``future-read``: a read returned a value before its write began.
+- ``stale-read``: a read returned a value that had been overwritten before the read began.
+- ``lost-write``: a stale read in which the newer value was acknowledged but never read.
+- ``write-applied-twice``: a value that was written once was read, overwritten and read again.
+- ``not-linearizable``: any other violation.  No order explains all calls, although each pair of
+  them
+  may be consistent.
 
-**Stale or lost?**  An old value may come from a replica that lagged, or the newer write is lost.  If
-any read saw the newer value, the old one was stale.  If none did, the write is lost if there is more
-evidence than one read:
+**Stale or lost?**  An old value may come from a lagging replica, or the newer write may be lost.
+If any read returned the newer value, the old one was stale.  If none did, the write counts as lost
+when there is more evidence than a single read:
 
-    write 1, write 2, read 1, read 1      a second read returns the old value, too
+    write 1, write 2, read 1, read 1      a second read also returns the old value
     write 1, write 2, read 1              no later write replaced 2, and still no read saw it
     write 1, write 2, cas 1 to 5          the object continued from the old value
 
-Otherwise the read is called stale, and the sentence names both possibilities.  Calls of other keys do
-not matter.
+Otherwise the read is classified as stale, and the explanation names both possibilities.  Calls on
+other keys are not considered.
 
-**Stale or applied twice?**  A write of unknown outcome that was read, overwritten and read again was
-applied twice, unless the overwriting value is read again later: then the second read was stale.
+**Stale or applied twice?**  An indeterminate write that was read, overwritten and read again was
+applied twice, unless the newer value is read again later.  In that case the second read was stale.
 
-A successful cas observes its old value as a read does.  The sentence is about the first calls that
-show the violation; the verdict never depends on it.
+A successful cas observes its old value, just as a read does.  The explanation covers the first
+calls that show the violation, and the verdict never depends on it.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ from splitbrain.history.history import History
 from splitbrain.history.op import Op
 
 OBSERVERS_MAX: Final = 50
-"""If a history could not be shrunk in time, only the last ones are tried; each costs O(calls)."""
+"""How many of the last observers are tried if shrinking ran out of time.  Each costs O(calls)."""
 
 
 class Diagnosis(NamedTuple):
@@ -56,7 +56,7 @@ class Diagnosis(NamedTuple):
 
 
 class _Key:
-    """All calls of one key, by what they do."""
+    """All calls on one key, grouped by what they do."""
 
     def __init__(self, history: History, calls: Calls, model: Model) -> None:
         self.history = history
@@ -70,7 +70,7 @@ class _Key:
         return [call for call in self.writes if call.action[-1] == value]
 
     def find_overwrite(self, observer: Call) -> _Overwrite | None:
-        """What had certainly overwritten the value that a call observed, before the call began."""
+        """Find the calls that show that an observed value was overwritten before the observer began."""
         value = observer.action[1]
         writes = [call for call in self.writers(value) if call.begin < observer.end]
         if observer in writes or any(call.crashed for call in writes):
@@ -93,7 +93,7 @@ class _Key:
         return overwrite if overwrite.newer_writes or overwrite.newer_reads else None
 
     def failed_write(self, value: Any, before: int = OPEN) -> Op | None:
-        """The last invocation before an event of a write of the value that failed."""
+        """Return the last failed write of ``value`` that was invoked before the event ``before``."""
         failed = None
         for invoke, completion in self.history.invocations():
             if completion is None or completion.type != "fail" or invoke.f in ("read", "get"):
@@ -115,16 +115,16 @@ class _Overwrite(NamedTuple):
 
     @property
     def newest(self) -> Call:
-        """The newest write, or the newest read if no write had ended."""
+        """The newest write, or the newest read if no write had completed."""
         return max(self.newer_writes or self.newer_reads, key=lambda call: call.end)
 
 
 def classify(
     shrunk: Calls, calls: Calls, history: History, model: Model, others: object = ()
 ) -> Diagnosis:
-    """Name the violation shown by ``shrunk``, with all ``calls`` of the key for context.
+    """Classify the violation shown by ``shrunk``, using all ``calls`` of the key as context.
 
-    Calls are identified by the index of their invocation, as ``shrunk`` has numbers of its own.
+    Calls are identified by the index of their invocation, because ``shrunk`` is renumbered.
     ``others`` is ignored.
     """
     key = _Key(history, calls, model)
@@ -146,7 +146,7 @@ def classify(
 
 
 def _observes(call: Call) -> bool:
-    """Whether the call is known to have observed a value."""
+    """Return whether the call is known to have observed a value."""
     return call.action[0] in ("read", "cas") and not call.crashed
 
 
@@ -172,7 +172,7 @@ def call_text(call: Call, model: Model) -> str:
 
 
 def call_step(call: Call, model: Model, remark: str = "") -> Step:
-    """Return the line of evidence for a call: at its completion, or its invocation if it crashed."""
+    """Return the evidence line for a call, at its completion or, if indeterminate, its invocation."""
     return step(call.invoke if call.crashed else call.last, call_text(call, model) + remark)
 
 
@@ -237,7 +237,9 @@ def _find_overwritten(observer: Call, key: _Key) -> Diagnosis | None:
     if witnesses:
         witness = min(witnesses, key=lambda call: abs(call.end - observer.begin))
         return _stale_read(observer, model, earlier, witness)
-    never_read = f"no read ever returned {show(newest.action[-1])}"
+    new_value = newest.action[-1]
+    is_reused = any(call.action[1] == new_value for call in key.observations)
+    never_read = f"no {'later read' if is_reused else 'read ever'} returned {show(new_value)}"
     if not overwrite.newer_reads and _is_lost(observer, overwrite, key):
         text = (
             f"{_overwritten_text(observer, newest, model)}. The {newest.invoke.f} is lost: "
@@ -268,7 +270,7 @@ def _overwritten_text(observer: Call, newer: Call, model: Model) -> str:
 
 
 def _is_lost(observer: Call, overwrite: _Overwrite, key: _Key) -> bool:
-    """Whether there is more evidence than this call that a newer write, which nobody read, is lost."""
+    """Return whether there is evidence beyond this call that an unread newer write is lost."""
     old_value, last_end = observer.action[1], overwrite.newest.end
     other_reads = [read for read in key.reads if read is not observer]
     was_read_again = any(
@@ -307,7 +309,7 @@ def _stale_read(
 
 
 def _find_applied_twice(observer: Call, key: _Key) -> Diagnosis | None:
-    """The only write of the value took effect before another write began, and again after that."""
+    """Detect a value whose only write took effect both before and after another write."""
     value = observer.action[1]
     origins = key.writers(value)
     witnesses = [read for read in key.reads if read.action[1] == value]
@@ -343,7 +345,7 @@ def _find_applied_twice(observer: Call, key: _Key) -> Diagnosis | None:
         call_step(first_read, model),
         _acknowledged_step(last_write, model),
         call_step(
-            observer, model, f"; {show(value)} was back, although it was written only once"
+            observer, model, f", so the only write of {show(value)} took effect a second time"
         ),
     )
     return Diagnosis(
@@ -355,17 +357,17 @@ def _find_applied_twice(observer: Call, key: _Key) -> Diagnosis | None:
 
 
 def contradiction(calls: Calls, model: Model) -> Outcome | None:
-    """Invalid, with the calls that prove it; None if there is no such contradiction.
+    """Look for two or three calls that prove a violation.  Return an invalid outcome, or None.
 
-    A read, or a successful cas, observed a value although
+    The contradiction is that a read or a successful cas observed a value although
 
-    - nobody had begun to write it by then; or
-    - every write of it had ended before another write began, which itself ended before the observer
-      began: the other write replaced the value, and nothing restores it.
+    - no write of the value had begun by then; or
+    - every write of the value had ended before another write began, and that write ended before the
+      observer began.  The other write replaced the value, and nothing restored it.
 
-    O(n log n), however many calls are concurrent.  Such a contradiction proves that the calls are not
-    linearizable; without one they may or may not be.  So this is tried on keys that are too hard for
-    the first round of the engines.
+    This takes O(n log n) time, however many calls are concurrent.  A contradiction proves that the
+    calls are not linearizable, but its absence proves nothing.  It is tried on keys that are too
+    hard for the first round of the engines.
 
         p0  |-write 1-|                              |-read 1-|
         p1              |-write 2-|   |-write 3-|                     2 or 3, and never 1

@@ -1,17 +1,17 @@
-"""Histories with clocks too coarse to order all events: does any order of events explain all results?
+"""Check histories whose clock is too coarse to order all events.
 
-If a client ends one operation and begins the next within one tick of its clock, both overlap with
-what other clients did in that tick, but not with each other.  No single order of events expresses
-both:
+If a client ends one operation and begins the next within one clock tick, both overlap with whatever
+other clients did in that tick, but not with each other.  No single order of events expresses this:
 
     clock   5 ms            6 ms
-    p0      write 1 -||- write 2 --            write 1 may come after read 2, and read 1 after write 2,
+    p0      write 1 -||- write 2 --            write 1 may come after read 2, and read 1 after write
+        2,
     p1      ---- read 2 -||- read 1 --         but not both
 
-So the history has operations that overlap wherever the clock allows it.  ``wgl`` looks for a
-linearization of each key that keeps the operations of each client in their order.  If every key has
-one, the remaining question is whether one order of events is consistent with all of them, as clients
-use several keys.
+The history given to this module therefore lets operations overlap wherever the clock allows it.
+``wgl`` looks for a linearization of each key that preserves the order of each client's operations.
+If every key has one, it remains to find a single order of events that is consistent with all of
+them, because clients use several keys.
 """
 
 from __future__ import annotations
@@ -33,10 +33,12 @@ from splitbrain.history.op import NEMESIS
 
 
 def decide_instants(history: History, model: Model, budget: Budget) -> tuple[str, Any]:
-    """Whether some order of events explains a history, and if not, the key that has none.
+    """Decide whether some order of events explains a history.
+
+    Returns the verdict, and the key that has no linearization if there is one.
 
     Args:
-        history: operations overlap in it wherever they may have overlapped.
+        history: a history in which operations overlap wherever they may have overlapped.
     """
     orders = []
     for key, part in sorted(model.split(history).items(), key=lambda item: len(item[1])):
@@ -49,9 +51,10 @@ def decide_instants(history: History, model: Model, budget: Budget) -> tuple[str
 
 
 def _fit_together(history: History, orders: Iterable[Sequence[Call]]) -> bool:
-    """Whether some order of events is consistent with the linearizations of all keys.
+    """Return whether some order of events is consistent with the linearizations of all keys.
 
-    The vertices are the events, the linearization points, and a separator between two ticks.
+    The vertices of the graph are the events, the linearization points, and separators between
+    ticks.
     """
     edges, times = _edges_of_time(history)
     for calls in orders:
@@ -69,7 +72,7 @@ def _fit_together(history: History, orders: Iterable[Sequence[Call]]) -> bool:
 
 
 def _edges_of_time(history: History) -> tuple[list[tuple[int, int]], list[int]]:
-    """The edges between events of one client and between ticks, and the time of each vertex.
+    """Return the edges between each client's events and between ticks, and each vertex's time.
 
     An invocation follows a completion only where a new tick begins.
     """

@@ -1,23 +1,25 @@
-"""Sets of search nodes that keep only the nodes that no other node dominates.
+"""Sets of search nodes that discard every node that another one dominates.
 
-Engines count how many crashed calls of each action a partial linearization has used, in a vector
-packed into one integer.  If two partial linearizations are otherwise equal and one used no more calls
-of *any* action, it can be continued in every way in which the other can: it dominates.  So only the
-minimal vectors of each node are kept (``Antichains``).
+The engines count how many crashed (indeterminate) calls of each action a partial linearization has
+used, in a vector that is packed into one integer.  Suppose that two partial linearizations are
+otherwise equal, and one has used no more calls of *any* action.  It can then be extended in every
+way that the other can, so it dominates.  ``Antichains`` therefore keeps only the minimal vectors
+for each node.
 
     >>> counts = Counts(2)
     >>> less, more = counts.add(0, 0), counts.add(counts.add(0, 0), 1)
     >>> counts.dominates(less, more), counts.dominates(more, less), counts.total(more)
     (True, False, 2)
 
-The configurations of ``possible_states`` (``Frontier``) have a stronger rule.  An open blind
-write is done, undone or *free*: it may count as done, or still take effect.  Free is better than both
-others, and neither of those can replace the other.  So a configuration dominates another one with the
-same state and the same reads and cas done, if
+``Frontier`` applies a stronger rule to the configurations of ``possible_states``.  An open blind
+write is done, undone or *free*.  A free write may either count as done or still take effect, so
+free is better than the other two, and neither of those can replace the other.  One configuration
+dominates another with the same state and the same completed reads and cas calls if
 
-- its done writes are also done in the other, and its undone writes also undone there, so that it is
-  free wherever the two differ;
-- it used no more crashed calls of any action.
+- its done writes are also done in the other, and its undone writes are also undone there, so that
+  it
+  is free wherever the two differ; and
+- it has used no more crashed calls of any action.
 
     >>> frontier = Frontier(Counts(0))
     >>> frontier.insert(("v", 0b01, 0b00), 0, blind=0b11)    # one write done, one undone
@@ -43,7 +45,10 @@ Point = TypeVar("Point", bound=Hashable)
 
 
 class Counts:
-    """Operations on packed vectors of ``size`` counts, and their sum on top; the zero vector is 0."""
+    """Operations on packed vectors of ``size`` counts, with their sum in the top bits.
+
+    The zero vector is 0.
+    """
 
     __slots__ = ("_guards", "size")
 
@@ -55,13 +60,13 @@ class Counts:
         return vector >> (BITS * which) & COUNT_MAX
 
     def add(self, vector: int, which: int) -> int:
-        """The vector with one count raised by one.
+        """Return the vector with one count incremented.
 
         Raises:
-            OverflowError: there are too many equal crashed calls.
+            OverflowError: there are too many identical crashed calls.
         """
         if self.get(vector, which) == COUNT_MAX:
-            raise OverflowError(f"more than {COUNT_MAX} equal crashed calls")
+            raise OverflowError(f"more than {COUNT_MAX} identical crashed calls")
         return vector + (1 << (BITS * which)) + (1 << (BITS * self.size))
 
     def dominates(self, less: int, more: int) -> bool:
@@ -75,7 +80,7 @@ class Antichains(Generic[Point]):
     """The minimal vectors inserted so far, by key.
 
     Attributes:
-        size: number of vectors held.
+        size: the number of vectors stored.
     """
 
     __slots__ = ("_counts", "_table", "size")
@@ -86,7 +91,7 @@ class Antichains(Generic[Point]):
         self.size = 0
 
     def insert(self, key: Point, vector: int) -> bool:
-        """Keep the vector unless another one dominates it; returns whether it was kept."""
+        """Store the vector unless another one dominates it, and return whether it was stored."""
         vectors = self._table.get(key)
         if vectors is None:
             self._table[key] = [vector]
@@ -109,17 +114,17 @@ class Antichains(Generic[Point]):
 
 
 Key = tuple[Any, int, int]
-"""State, mask of open calls that are done, mask of open calls that may count as done."""
+"""The state, a mask of the open calls that are done, and a mask of those that are free."""
 
 Entry = tuple[int, int, int]
-"""Mask of writes done, mask of writes undone, packed counts of crashed calls used."""
+"""A mask of done writes, a mask of undone writes, and the packed counts of crashed calls used."""
 
 
 class Frontier:
-    """The configurations that no other one dominates.
+    """The configurations that no other configuration dominates.
 
     Attributes:
-        size: number of configurations.
+        size: the number of configurations.
     """
 
     __slots__ = ("_counts", "_table", "size")
@@ -130,11 +135,11 @@ class Frontier:
         self.size = 0
 
     def insert(self, key: Key, used: int, *, blind: int) -> bool:
-        """Keep a configuration unless another one dominates it; returns whether it was kept.
+        """Store a configuration unless another one dominates it, and return whether it was stored.
 
         Args:
-            used: the packed counts of the crashed calls that it used.
-            blind: mask of all open writes and appends; the same in all calls.
+            used: the packed counts of the crashed calls that the configuration has used.
+            blind: the mask of all open writes and appends.  It must be the same in every call.
         """
         state, done, free = key
         written, undone = done & blind, blind & ~(done | free)
