@@ -1,8 +1,9 @@
-"""The configuration of one store: a frozen record, to and from JSON.
+"""The configuration of one store: an immutable record that is serialized as JSON.
 
-Protocol times are TiKV's divided by about three (heartbeat 1 s, election timeout T = 3 s, lease 2 s).
-``scale`` multiplies all of them; a third gives T = 1 s.  Fields marked with ``knob`` are options of the
-command line.  They make rare states more likely, and do not change any guarantee.
+The protocol's intervals are about a third of TiKV's: heartbeat 1 s, election timeout T = 3 s, lease
+2 s. ``scale`` multiplies all of them, so a scale of one third gives T = 1 s. Fields marked with
+``knob`` are command-line options. They make rare states more likely, and do not change any
+guarantee.
 
     >>> config = StoreConfig(node="n1", nodes=("n1", "n2", "n3"), scale=0.5)
     >>> config.election_timeout_s, round(config.lease_drift_bound, 3)
@@ -26,26 +27,29 @@ from splitbrain.env.nesting import decode_record
 from splitbrain.errors import RequestError, UnknownName
 
 LEASE_MARGIN = 1.1
-"""A follower must refuse to vote for a tenth longer than the lease, whatever the clocks do."""
+"""A follower must withhold its vote for 10% longer than the lease, even if clocks drift."""
 
 
 def knob(description: str, minimum: int | None = None) -> Meta:
-    """Mark a field of a configuration as an option of the command line."""
+    """Mark a configuration field as a command-line option."""
     return Meta(description=description, ge=minimum)
 
 
 def knobs_of(config_class: type[msgspec.Struct]) -> dict[str, Meta]:
-    """The description and the minimum of each field that is an option, by the field's name."""
+    """Return the description and minimum of each field that is an option, keyed by field name."""
     hints = get_type_hints(config_class, include_extras=True).items()
     return {name: hint.__metadata__[0] for name, hint in hints if hasattr(hint, "__metadata__")}
 
 
 def lease_drift_bound(election_s: float, tick_s: float, lease_s: float) -> float:
-    """The largest clock drift d at which lease reads are safe; if it is not positive, they never are.
+    """Return the largest clock drift d at which lease reads are safe.
 
-    The leader's clock may run slow by d while the followers' clocks run fast by d.  A follower that has
-    just heard the leader refuses to vote for (election - tick) / (1 + d) of true time; a lease
-    lasts lease / (1 - d).  Lease reads are safe while the first is more than 1.1 times the second.
+    If the result is not positive, lease reads are never safe.
+
+    In the worst case the leader's clock runs slow by d while the followers' clocks run fast by d. A
+    follower that has just heard from the leader withholds its vote for (election - tick) / (1 + d)
+    of real time, and a lease lasts lease / (1 - d). Lease reads are safe as long as the first
+    duration is more than 1.1 times the second.
     """
     promise_s, lease_bound = election_s - tick_s, LEASE_MARGIN * lease_s
     return (promise_s - lease_bound) / (promise_s + lease_bound)
@@ -55,18 +59,18 @@ class StoreConfig(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
     """One store's configuration.
 
     Attributes:
-        nodes: the names of all stores; a store's id is its position here, from 1.
-        scale: multiplies heartbeat_s, election_s and lease_s.
-        heartbeat_s: interval of Raft heartbeats, before scaling.
-        election_s: lower bound of the randomised election timeout, before scaling.
+        nodes: the names of all stores. A store's id is its position in this list, starting at 1.
+        scale: the factor applied to heartbeat_s, election_s and lease_s.
+        heartbeat_s: the interval between Raft heartbeats, before scaling.
+        election_s: the lower bound of the randomized election timeout, before scaling.
         lease_s: how long a confirmed heartbeat allows local reads, before scaling.
-        ticks_per_election: at least 30, so that a tick is at most 1/30 of the timeout.
-        mode: ``raw`` or ``txn``; a request of the other kind gets MismatchMode.
-        pd: the names of the members of the placement driver; empty: there is none.
-        store_heartbeat_s: interval of a store's heartbeats to PD, before scaling.
-        region_heartbeat_s: interval of a region's heartbeats when nothing changes, before scaling.
-        labels: by store, its labels such as (("zone", "dc1"),), which are reported to PD.
-        bugs: the names of seeded bugs.
+        ticks_per_election: the number of Raft ticks in one election timeout, at least 30.
+        mode: ``raw`` or ``txn``. Requests for the other mode fail with MismatchMode.
+        pd: the names of the placement driver (PD) members, or empty if the cluster has no PD.
+        store_heartbeat_s: the interval between a store's heartbeats to PD, before scaling.
+        region_heartbeat_s: the interval between an unchanged region's heartbeats, before scaling.
+        labels: the labels that each store reports to PD, such as (("zone", "dc1"),).
+        bugs: the names of the seeded bugs to enable.
     """
 
     node: str
@@ -79,7 +83,9 @@ class StoreConfig(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
     mode: str = "raw"
     first_stores: Annotated[
         tuple[str, ...],
-        knob("Stores that hold the first region at the start, separated by commas."),
+        knob(
+            "Comma-separated list of the stores that hold the first region when the cluster starts."
+        ),
     ] = ()
     labels: Mapping[str, tuple[tuple[str, str], ...]] = {}
     pd: tuple[str, ...] = ()
@@ -88,21 +94,22 @@ class StoreConfig(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
     safe_ts_s: Annotated[
         float,
         knob(
-            "Seconds, before scaling, between advances of the safe timestamp for stale reads "
-            "(0: never).",
+            "How often a store advances the safe timestamp for stale reads, in seconds "
+            "before scaling (0: never).",
             minimum=0,
         ),
     ] = 0.5  # TiKV: 20 s
     gc_poll_s: Annotated[
         float,
         knob(
-            "Seconds, before scaling, between a store's requests for the garbage collection "
-            "safe point (0: never).",
+            "How often a store fetches the garbage collection safe point from the placement "
+            "driver, in seconds before scaling (0: never).",
             minimum=0,
         ),
     ] = 3.0
     gc_keys: Annotated[
-        int, knob("Keys that a store examines for garbage in one tick.", minimum=1)
+        int,
+        knob("Number of keys that a store's garbage collection examines per tick.", minimum=1),
     ] = 256
     split_keys: Annotated[
         int, knob("Split a region that has more keys than this (0: never).", minimum=0)
@@ -112,7 +119,8 @@ class StoreConfig(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
     ] = 0
     bugs: tuple[str, ...] = ()
     lease_reads: Annotated[
-        bool, knob("Serve reads from the leader's lease, without a ReadIndex round.")
+        bool,
+        knob("Serve reads locally while the leader holds a lease, without a ReadIndex round."),
     ] = False
     pre_vote: Annotated[bool, knob("Hold a pre-vote before each Raft election.")] = True
     entries_per_append: Annotated[
@@ -128,32 +136,54 @@ class StoreConfig(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
         int, knob("Number of applied entries between snapshots of a region.", minimum=1)
     ] = 10_000
     snapshot_tail: Annotated[
-        int, knob("Entries kept in memory after a snapshot, for followers that lag.", minimum=0)
+        int,
+        knob(
+            "Number of Raft entries kept in memory after a snapshot, so that lagging followers "
+            "can catch up from the log.",
+            minimum=0,
+        ),
     ] = 1_000
     slow_apply_ms: Annotated[
         float,
-        knob("Longest random delay between committing and applying entries, in ms.", minimum=0),
+        knob(
+            "Maximum random delay between committing and applying Raft entries, in milliseconds.",
+            minimum=0,
+        ),
     ] = 0.0
     slow_commit_ms: Annotated[
-        float, knob("Delay of messages that only announce the commit index, in ms.", minimum=0)
+        float,
+        knob(
+            "Delay added to Raft messages that only announce the commit index, in milliseconds.",
+            minimum=0,
+        ),
     ] = 0.0
     slow_appliers: Annotated[
         Mapping[str, float],
-        knob("Stores that apply entries late, with the longest delay in ms: n2=50."),
+        knob(
+            "Maximum random delay before individual stores apply Raft entries, in milliseconds. "
+            "Example: n2=50."
+        ),
     ] = {}
     slow_disks: Annotated[
         Mapping[str, float],
-        knob("Stores whose disk syncs take longer, with the delay in ms: n3=20."),
+        knob(
+            "Extra time that a disk sync takes on individual stores, in milliseconds. Example: "
+            "n3=20."
+        ),
     ] = {}
     election_timeouts: Annotated[
         Mapping[str, float],
         knob(
-            "Fixed election timeouts, as multiples of the shortest random one: n1=1.0,n2=1.5, "
-            "or *=1.2 for all stores."
+            "Fixed election timeouts for individual stores, as multiples of the minimum "
+            "election timeout. Example: n1=1.0,n2=1.5, or *=1.2 for all stores."
         ),
     ] = {}
     assertions_off: Annotated[
-        tuple[str, ...], knob("Raft assertions that do not stop a node, separated by commas.")
+        tuple[str, ...],
+        knob(
+            "Comma-separated list of Raft safety assertions to disable, so that they do not "
+            "stop a node."
+        ),
     ] = ()
     max_pending: Annotated[
         int,
@@ -162,48 +192,62 @@ class StoreConfig(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
         ),
     ] = 10_000
     max_entry_bytes: Annotated[
-        int, knob("Size of the largest write that a store accepts, in bytes.")
+        int, knob("Maximum size of a write that a store accepts, in bytes.")
     ] = 8 << 20
 
     def __post_init__(self) -> None:
-        """Refuse values that cannot work."""
+        """Validate the field values."""
         if self.node not in self.nodes:
-            raise RequestError(f"node {self.node!r} is not one of {', '.join(self.nodes)}")
+            raise RequestError(
+                f"node {self.node!r} is not one of the configured stores: "
+                f"{', '.join(self.nodes)}"
+            )
         if self.ticks_per_election < 30:
-            raise RequestError(f"ticks_per_election {self.ticks_per_election} must be >= 30")
+            raise RequestError(
+                f"invalid value {self.ticks_per_election} for ticks_per_election: must be at "
+                "least 30"
+            )
         for field, minimum in _MINIMUMS.items():
             if getattr(self, field) < minimum:
-                raise RequestError(f"{field} {getattr(self, field)} must be at least {minimum}")
+                raise RequestError(
+                    f"invalid value {getattr(self, field)} for {field}: must be at least "
+                    f"{minimum}"
+                )
         for name in self.assertions_off:
             if name not in ASSERTIONS:
                 raise UnknownName("assertion", name, ASSERTIONS)
         for name in self.first_stores:
             if name not in self.nodes:
                 raise RequestError(
-                    f"first store {name!r} is not one of {', '.join(self.nodes)}"
+                    f"unknown store {name!r} in option first-stores: expected one of "
+                    f"{', '.join(self.nodes)}"
                 )
         for name in (*self.slow_appliers, *self.slow_disks):
             if name not in self.nodes:
-                raise UnknownName("node among slow stores", name, self.nodes)
+                raise UnknownName("node in slow-appliers or slow-disks", name, self.nodes)
         self._check_times()
 
     def _check_times(self) -> None:
         if self.scale <= 0:
-            raise RequestError(f"scale {self.scale} must be positive")
+            raise RequestError(f"invalid value {self.scale} for scale: must be positive")
         for node, factor in self.election_timeouts.items():
             if node != "*" and node not in self.nodes:
                 raise UnknownName("node in election-timeouts", node, self.nodes)
             if factor < 1:
-                raise RequestError(f"election-timeouts: {node}={factor} must be at least 1")
+                raise RequestError(
+                    f"invalid value {node}={factor} in option election-timeouts: the factor "
+                    "must be at least 1"
+                )
         if self.lease_reads and self.lease_drift_bound <= 0:
             raise RequestError(
-                f"lease-reads: a lease of {self.lease_s} s is unsafe with an election timeout of "
-                f"{self.election_s} s even on perfect clocks; shorten lease_s"
+                f"cannot enable lease-reads: a lease of {self.lease_s} s is unsafe with an "
+                f"election timeout of {self.election_s} s, even without clock drift. Reduce "
+                "lease_s."
             )
 
     @property
     def election_timeout_s(self) -> float:
-        """T: the lower bound of the randomised election timeout, scaled."""
+        """The lower bound T of the randomized election timeout, after scaling."""
         return self.election_s * self.scale
 
     @property
@@ -218,12 +262,12 @@ class StoreConfig(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
 
     @property
     def apply_ms(self) -> float:
-        """The longest random delay between commit and apply on this store."""
+        """The maximum random delay between commit and apply on this store."""
         return max(self.slow_apply_ms, self.slow_appliers.get(self.node, 0.0))
 
     @property
     def founders(self) -> tuple[str, ...]:
-        """The stores with the first region at the beginning."""
+        """The stores that hold the first region when the cluster starts."""
         return self.first_stores or self.nodes
 
     @property
@@ -250,7 +294,7 @@ class StoreConfig(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
         )
 
     def with_options(self, options: Mapping[str, str | int | float | bool]) -> StoreConfig:
-        """This configuration with the given :data:`KNOBS`; other options are ignored.
+        """Return a copy with the given :data:`KNOBS` applied. Other options are ignored.
 
         Raises:
             RequestError: a value has the wrong type.
@@ -270,18 +314,20 @@ class StoreConfig(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
         try:
             return decode_record(data, cls)
         except (msgspec.DecodeError, msgspec.ValidationError) as error:
-            raise RequestError(f"store configuration: {error}; see StoreConfig") from error
+            raise RequestError(
+                f"invalid store configuration: {error}. See StoreConfig for the valid fields."
+            ) from error
 
 
 _FIELDS = knobs_of(StoreConfig)
 _MINIMUMS = {field: meta.ge for field, meta in _FIELDS.items() if meta.ge is not None}
 
 KNOBS = {field.replace("_", "-"): meta.description for field, meta in _FIELDS.items()}
-"""Descriptions of a store's options, by their names on the command line."""
+"""The description of each store option, keyed by its command-line name."""
 
 
 def numbers_by_node(name: str, value: object) -> dict[str, float]:
-    """Parse an option that has a number for each node.
+    """Parse an option that assigns a number to each of several nodes.
 
     >>> numbers_by_node("slow-disks", "n1=5,n2=0.5")
     {'n1': 5.0, 'n2': 0.5}
@@ -293,7 +339,10 @@ def numbers_by_node(name: str, value: object) -> dict[str, float]:
         pairs = [part.split("=") for part in str(value).split(",") if part]
         return {node: float(number) for node, number in pairs}
     except ValueError as error:
-        raise RequestError(f"option {name}={value}: write it as n1=5,n2=1") from error
+        raise RequestError(
+            f"invalid value {value!r} for option {name}: expected NODE=NUMBER pairs, such as "
+            "n1=5,n2=1"
+        ) from error
 
 
 def _parse_option(name: str, value: str | int | float | bool, default: Any) -> Any:
@@ -305,5 +354,6 @@ def _parse_option(name: str, value: str | int | float | bool, default: Any) -> A
         return msgspec.convert(value, type(default), strict=False)
     except (ValueError, msgspec.ValidationError) as error:
         raise RequestError(
-            f"option {name}={value!r} is not a {type(default).__name__}: {KNOBS[name]}"
+            f"invalid value {value!r} for option {name}: expected type "
+            f"{type(default).__name__}. {KNOBS[name]}"
         ) from error

@@ -1,4 +1,4 @@
-"""All places of minitikv: the rare states that its cores and its client report in simulations."""
+"""All coverage points of minitikv: rare states that its nodes and client report in simulations."""
 
 from __future__ import annotations
 
@@ -12,4 +12,4 @@ from splitbrain.cluster.store import coverage as store
 from splitbrain.env.coverage import CoveragePoint, gathered
 
 COVERAGE_POINTS: Mapping[str, CoveragePoint] = gathered(raft, store, mvcc, pd, client)
-"""All places by name, in the order of the protocol's layers."""
+"""All coverage points by name, ordered by protocol layer."""

@@ -1,10 +1,11 @@
-"""Makes the shells of a node for any Env: a store, a member of the placement driver, or both.
+"""Builds a node for any Env: a store, a placement driver (PD) member, or both.
 
-Both share the node's Env.  They have different files, and the type of a message decides which one
-receives it.  A message to the same node does not use the network: it is delivered in a later callback.
+A store and a PD member on the same node share its Env. They use separate files, and each message is
+routed to one of them by its type. A message that a node sends to itself bypasses the network and is
+delivered in a later callback.
 
-A seeded bug replaces a class; the classes are chosen here, once, when the node is made.  The placement
-driver always has the correct Raft core, so that a bug in the stores' core affects only the stores.
+A seeded bug replaces a class, and the classes are chosen once, when the node is built. PD always
+uses the correct Raft core, so a seeded Raft bug affects only the stores.
 """
 
 from __future__ import annotations
@@ -32,13 +33,13 @@ from splitbrain.env import Env, Shell, Transport
 Receive = Callable[[str, Any], None]
 
 NO_STORE = "pd"
-"""The role in the status of a node that has no store, only a member of the placement driver."""
+"""The role that a node reports in its status if it runs only a PD member."""
 PD_VERB_PREFIX = "pd-"
-"""The prefix of verbs of the control socket for the placement driver's member."""
+"""The prefix of the control socket verbs that are addressed to the PD member."""
 
 
 class SharedEnv:
-    """The Env of one of a node's shells."""
+    """The Env that a node's store and PD member share."""
 
     def __init__(self, env: Env, receive: Receive) -> None:
         self.node = env.node
@@ -52,7 +53,7 @@ class SharedEnv:
 
 
 class _LoopbackTransport:
-    """Sends to other nodes; messages to the same node are delivered by a callback."""
+    """A transport that delivers messages addressed to its own node through a callback."""
 
     def __init__(self, env: Env, receive: Receive) -> None:
         self._node = env.node
@@ -69,11 +70,11 @@ class _LoopbackTransport:
 
 
 class Shells:
-    """The store and the member of the placement driver of a node; one of them may be missing.
+    """The store and the PD member of one node. Either may be absent.
 
     Args:
-        make_store: makes the store; None: the node has none.
-        make_pd: makes the member of the placement driver; None: the node has none.
+        make_store: creates the store, or None if the node has no store.
+        make_pd: creates the PD member, or None if the node has no PD member.
     """
 
     def __init__(
@@ -95,10 +96,12 @@ class Shells:
             self._store.start()
 
     def on_message(self, sender: str, message: Any) -> None:
-        """Pass a message to its receiver; requests to a missing member of PD are refused."""
+        """Route a message to the store or PD member. Without a member, reject PD requests."""
         if type(message) not in PD_MESSAGES:
             if self._store is None:
-                raise TypeError(f"{self._node} has no store for a {type(message).__name__}")
+                raise TypeError(
+                    f"{self._node} has no store to handle a {type(message).__name__} message"
+                )
             self._store.on_message(sender, message)
         elif self._pd is not None:
             self._pd.on_message(sender, message)
@@ -106,9 +109,10 @@ class Shells:
             Waiting(self._transport, sender, message).refuse(PdNotLeader())
 
     def status(self) -> Mapping[str, Any]:
-        """The store's status, with that of the PD member as ``member``, and the probes of both.
+        """Return the store's status, with the PD member's status under ``member``.
 
-        Without a store: the role ``NO_STORE``, and the leader of the placement driver.
+        The result includes the bug probes of both. A node without a store reports the role
+        ``NO_STORE`` and the PD leader.
         """
         member = {} if self._pd is None else dict(self._pd.status())
         if self._store is None:
@@ -121,7 +125,7 @@ class Shells:
         return status
 
     def control(self, verb: str, arguments: Mapping[str, Any]) -> Mapping[str, Any]:
-        """Serve a verb of the store or, with the prefix ``pd-``, of the PD member."""
+        """Handle a control verb. Verbs with the prefix ``pd-`` go to the PD member."""
         if verb == "status":
             return self.status()
         if not verb.startswith(PD_VERB_PREFIX):
@@ -129,24 +133,28 @@ class Shells:
                 return self._store.control(verb, arguments)
             if verb == "regions":
                 return {"regions": []}
-            raise ValueError(f"{verb}: this node has no store")
+            raise ValueError(f"cannot run {verb}: this node has no store")
         if self._pd is None:
-            raise ValueError(f"{verb}: this node has no member of the placement driver")
+            raise ValueError(
+                f"cannot run {verb}: this node is not a member of the placement driver"
+            )
         return self._pd.control(verb.removeprefix(PD_VERB_PREFIX), arguments)
 
 
-# -- correct classes, or those with seeded bugs ----------------------------------------------------
+# -- choosing between correct classes and seeded bugs ---------------------------------------------
 
 
 def build_store(config: StoreConfig, env: Env) -> Store:
-    """One store, not yet started.
+    """Build a store without starting it.
 
     Raises:
-        UnknownName: ``config.bugs`` has an unknown bug.
-        ValueError: configuration and Env have different nodes.
+        UnknownName: ``config.bugs`` names an unknown bug.
+        ValueError: the configuration and the Env are for different nodes.
     """
     if config.node != env.node:
-        raise ValueError(f"store configured as {config.node!r} is to run as node {env.node!r}")
+        raise ValueError(
+            f"a store configured as {config.node!r} cannot run on node {env.node!r}"
+        )
     bugs = config.bugs
     return Store(
         config,
@@ -160,14 +168,16 @@ def build_store(config: StoreConfig, env: Env) -> Store:
 
 
 def build_pd(config: PdConfig, env: Env) -> PdNode:
-    """One member of the placement driver, not yet started.
+    """Build a PD member without starting it.
 
     Raises:
-        UnknownName: ``config.bugs`` has an unknown bug.
-        ValueError: configuration and Env have different nodes.
+        UnknownName: ``config.bugs`` names an unknown bug.
+        ValueError: the configuration and the Env are for different nodes.
     """
     if config.node != env.node:
-        raise ValueError(f"pd configured as {config.node!r} is to run as node {env.node!r}")
+        raise ValueError(
+            f"a PD member configured as {config.node!r} cannot run on node {env.node!r}"
+        )
     bugs = config.bugs
     return PdNode(
         config, env, oracle_class=with_bugs(Oracle, bugs), tso_class=with_bugs(Tso, bugs)
@@ -175,16 +185,17 @@ def build_pd(config: PdConfig, env: Env) -> PdNode:
 
 
 def build_node(store: StoreConfig | None, pd: PdConfig | None, env: Env) -> Shell:
-    """The shell of a node, not yet started: a store, a member of the placement driver, or both.
+    """Build a node's shell (a store, a PD member, or both) without starting it.
 
     Raises:
-        UnknownName: a configuration has an unknown bug.
-        ValueError: configuration and Env have different nodes, or neither role is configured.
+        UnknownName: a configuration names an unknown bug.
+        ValueError: a configuration and the Env are for different nodes, or both configurations are
+            None.
     """
     if store is not None and not store.pd:
         return build_store(store, env)
     if store is None and pd is None:
-        raise ValueError(f"{env.node} is to run nothing: neither a store nor a member of PD")
+        raise ValueError(f"node {env.node} is configured as neither a store nor a PD member")
     make_store = None if store is None else partial(build_store, store)
     make_pd = None if pd is None else partial(build_pd, pd)
     return Shells(env, make_store, make_pd)

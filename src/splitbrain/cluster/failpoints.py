@@ -1,19 +1,18 @@
-"""Fail points of nodes: named steps at which a node can be halted, as by a kill.
+"""Fail points: named steps at which a node can be halted as if it had been killed.
 
     points = FailPoints(env, STORE_POINTS)
     if points.armed:                    # keeps hot code fast while nothing is armed
         points.reach("before-apply")
 
-Verbs of the control socket, for a store, or with the prefix ``pd-`` for a member of the placement
-driver:
+The control socket accepts these verbs. Add the prefix ``pd-`` to address a PD member.
 
-    failpoint-arm   {point, [after]}    halt the node when it reaches the point for the ``after``-th
-                                        time from now on (default 1); 0: disarm
-    failpoint-list  {}                  {"armed": {point: times left}, "come": {point: times reached}}
+    failpoint-arm   {point, [after]}    halt the node the ``after``-th time that it reaches the
+                                        point from now on (default 1); 0 disarms the point
+    failpoint-list  {}                  {"armed": {point: hits left}, "come": {point: hits}}
 
-A halted node runs none of its code after the point.  In simulation it is dead at once.  A real process
-stops for ever, as if by SIGSTOP, until it is killed.  What it has written stays.  Armed points are in
-memory: after a restart a node has none.
+A halted node runs no code past the fail point. A simulated node dies immediately. A real process
+hangs, as if stopped by SIGSTOP, until it is killed. Data that the node has already written is kept.
+Armed points are held in memory, so a restart disarms them.
 """
 
 from __future__ import annotations
@@ -25,50 +24,51 @@ from splitbrain.env import Env
 from splitbrain.errors import NodeHalted, UnknownName
 
 STORE_POINTS: Mapping[str, str] = {
-    "before-propose": "a raw write is about to be put into the leader's log",
-    "after-propose": "a raw write is in the leader's log, in memory",
-    "prewrite-decided": "a prewrite has passed all checks, and is not in the log yet",
-    "prewrite-applied": "a prewrite is applied, and not answered yet",
-    "commit-decided": "a commit has found its locks, and is not in the log yet",
-    "commit-applied": "a commit is applied, and not answered yet",
+    "before-propose": "the leader is about to append a raw write to its log",
+    "after-propose": "the leader has appended a raw write to its in-memory log",
+    "prewrite-decided": "a prewrite has passed all checks but is not in the log yet",
+    "prewrite-applied": "a prewrite has been applied but not yet acknowledged",
+    "commit-decided": "a commit has found its locks but is not in the log yet",
+    "commit-applied": "a commit has been applied but not yet acknowledged",
     "before-append": "entries or a vote are about to be written to disk",
-    "after-append": "entries or a vote are written, and not synced yet",
-    "after-persist": "entries or a vote are durable, and no message was sent",
-    "before-apply": "committed entries are known, and not applied yet",
-    "after-apply": "committed entries are applied, and answered",
-    "before-answer": "a raw write is applied, and not answered yet",
-    "became-leader": "an election is won, and nothing sent yet",
-    "before-compact": "a snapshot is about to take the place of a log",
-    "after-compact": "a snapshot has taken the place of a log, and may not be durable yet",
+    "after-append": "entries or a vote have been written but not yet synced",
+    "after-persist": "entries or a vote are durable, but no message has been sent yet",
+    "before-apply": "entries have been committed but not yet applied",
+    "after-apply": "committed entries have been applied and acknowledged",
+    "before-answer": "a raw write has been applied but not yet acknowledged",
+    "became-leader": "a peer has won an election but has not sent any message yet",
+    "before-compact": "a log is about to be replaced by a snapshot",
+    "after-compact": "a log has been replaced by a snapshot, which may not be durable yet",
     "before-snapshot-send": "a snapshot is about to be sent to a peer",
-    "before-snapshot-apply": "a peer's snapshot is about to take the place of the state",
-    "after-snapshot-apply": "a peer's snapshot has taken the place of the state",
-    "before-split-apply": "a region is about to be cut",
-    "after-split-apply": "a region is cut, its parts are in memory",
-    "before-conf-apply": "a change of peers is about to be applied",
-    "after-conf-apply": "a change of peers is applied",
+    "before-snapshot-apply": "a snapshot received from a peer is about to replace the local state",
+    "after-snapshot-apply": "a snapshot received from a peer has replaced the local state",
+    "before-split-apply": "a region is about to be split",
+    "after-split-apply": "a region has been split, and the new regions exist in memory",
+    "before-conf-apply": "a membership change is about to be applied",
+    "after-conf-apply": "a membership change has been applied",
 }
-"""The fail points of a store, and its state there."""
+"""The fail points of a store, each with the state that the store is in at that point."""
 
 PD_POINTS: Mapping[str, str] = {
     "pd-before-append": "entries or a vote are about to be written to disk",
-    "pd-after-persist": "entries or a vote are durable, and no message was sent",
+    "pd-after-persist": "entries or a vote are durable, but no message has been sent yet",
     "pd-before-apply": "a committed command is about to be applied",
-    "pd-after-apply": "a committed command is applied, and answered",
-    "pd-became-leader": "this member leads, and has served no request yet",
-    "pd-before-window": "the bound of the timestamps is about to be put into the log",
-    "pd-window-saved": "the bound is durable, and nothing above the last one was given",
-    "pd-before-timestamp": "timestamps are reserved, and not answered yet",
-    "pd-before-step": "a region's leader is about to get an operator's next step",
+    "pd-after-apply": "a committed command has been applied and acknowledged",
+    "pd-became-leader": "a member has become the leader but has not served any request yet",
+    "pd-before-window": "the upper bound for timestamps is about to be appended to the log",
+    "pd-window-saved": "a new upper bound for timestamps is durable, but no timestamp above the previous bound "
+    "has been allocated",
+    "pd-before-timestamp": "timestamps have been reserved but not yet returned to the client",
+    "pd-before-step": "an operator's next step is about to be sent to a region's leader",
 }
-"""The fail points of a member of the placement driver, and its state there."""
+"""The fail points of a PD member, each with the state that the member is in at that point."""
 
 
 class FailPoints:
-    """The fail points of one store or one member of the placement driver.
+    """The fail points of one store or one PD member.
 
     Attributes:
-        armed: by point, at which of the next visits the node halts; mostly empty.
+        armed: for each armed point, the number of hits left until the node halts. Usually empty.
     """
 
     def __init__(self, env: Env, points: Mapping[str, str]) -> None:
@@ -78,10 +78,10 @@ class FailPoints:
         self._counts: dict[str, int] = {}
 
     def reach(self, point: str) -> None:
-        """The node has reached the point.
+        """Record that the node has reached ``point``.
 
         Raises:
-            NodeHalted: it must not continue.
+            NodeHalted: the point is armed, and the node must stop now.
         """
         remaining = self.armed.get(point)
         if remaining is None:
@@ -91,11 +91,11 @@ class FailPoints:
             self.armed[point] = remaining - 1
             return
         self._env.event("fail-point", point=point)
-        self._env.log(f"fail point {point}: the node ends here")
+        self._env.log(f"halting at fail point {point}")
         raise NodeHalted(point)
 
     def control(self, verb: str, arguments: Mapping[str, Any]) -> Mapping[str, Any]:
-        """Serve a verb of the control socket.
+        """Handle a control socket verb.
 
         Raises:
             ValueError: the point is unknown, or ``after`` is invalid.
@@ -105,7 +105,9 @@ class FailPoints:
             if point not in self._points:
                 raise ValueError(str(UnknownName("fail point", point, self._points)))
             if after < 0:
-                raise ValueError(f"failpoint-arm: after={after} is less than 0")
+                raise ValueError(
+                    f"invalid value after={after} for failpoint-arm: must not be negative"
+                )
             if after:
                 self.armed[point] = after
             else:

@@ -1,31 +1,33 @@
 """The process of one node: ``python -m splitbrain.cluster.node CONFIG.json``.
 
-It runs a store, a member of the placement driver, or both.  The file, with optional fields in brackets:
+The process runs a store, a placement driver (PD) member, or both. The configuration file has the
+following fields. Those in brackets are optional.
 
     {
       "addresses":  {"n1": "127.0.0.1:4001", "n2": ...},   advertised host:port of every node
       "data_dir":   "/run/n1/data",
-      ["store"]:    {"node": "n1", "nodes": ["n1", "n2", "n3"], ...},   StoreConfig, if it has a store
-      ["pd"]:       {"node": "n1", "nodes": ["n1", "n2", "n3"], ...},   PdConfig, if it has a member
-      ["stores"]:   ["n1", "n2", "n3"],         all stores in order, if it has no store
-      ["dial"]:     {"n2": "127.0.0.1:5012"},   where to dial a peer instead (a proxy)
-      ["listen"]:   "127.0.0.1:4001",           instead of its advertised address
-      ["control"]:  "/run/n1/control.sock",     or SPLITBRAIN_CONTROL; none: no control socket
-      ["events"]:   "/run/n1/events.jsonl",     or SPLITBRAIN_EVENTS; none: no events
-      ["power"]:    false,                      keep un-fsynced bytes in the process; or
-                                                SPLITBRAIN_POWER=1
+      ["store"]:    {"node": "n1", "nodes": ["n1", "n2", "n3"], ...},   StoreConfig, for a store
+      ["pd"]:       {"node": "n1", "nodes": ["n1", "n2", "n3"], ...},   PdConfig, for a PD member
+      ["stores"]:   ["n1", "n2", "n3"],         all stores in order, if the node has no store
+      ["dial"]:     {"n2": "127.0.0.1:5012"},   alternative addresses of peers, such as proxies
+      ["listen"]:   "127.0.0.1:4001",           default: the node's advertised address
+      ["control"]:  "/run/n1/control.sock",     default: SPLITBRAIN_CONTROL, or no control socket
+      ["events"]:   "/run/n1/events.jsonl",     default: SPLITBRAIN_EVENTS, or no event log
+      ["power"]:    false,                      buffer unsynced bytes in the process; also enabled
+                                                by SPLITBRAIN_POWER=1
       ["seed"]:     0,
       ["cluster_id"]: 1
     }
 
-The control socket answers ``ping`` once the port is open and the store has begun to recover.
+The control socket responds to ``ping`` once the port is open and the store has started recovery.
 
-Exit codes, each but the first two with one line on stderr:
+The exit codes are listed below. Code 70 prints a traceback, and the other failures print one line
+to stderr.
 
     0   SIGTERM or SIGINT                    2   the configuration is malformed
-    70  a callback raised: a traceback       74  the disk failed at the start
-    96  the log is corrupt                   97  no permission
-    98  the port is taken                    99  another process has the data directory
+    70  a callback raised an exception       74  disk error during startup
+    96  the log is corrupt                   97  permission denied
+    98  the port is in use                   99  another process has locked the data directory
 """
 
 from __future__ import annotations
@@ -83,10 +85,10 @@ class NodeConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
 
     @classmethod
     def from_json(cls, data: bytes, environment: Mapping[str, str]) -> NodeConfig:
-        """Parse the file's bytes; some missing fields are taken from the environment.
+        """Parse a configuration file, taking defaults for some fields from the environment.
 
         Raises:
-            RequestError: it is malformed; the message says where.
+            RequestError: the configuration is malformed. The message names the field.
         """
         try:
             config = decode_record(data, cls)
@@ -94,13 +96,15 @@ class NodeConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
             raise RequestError(f"malformed configuration: {error}") from error
         role_config = config.store or config.pd
         if role_config is None:
-            raise RequestError("malformed configuration: neither a store nor a member of PD")
+            raise RequestError("malformed configuration: it must contain 'store', 'pd' or both")
         stores = config.stores if config.store is None else config.store.nodes
         missing = [
             node for node in (*stores, *role_config.nodes) if node not in config.addresses
         ]
         if missing:
-            raise RequestError(f"malformed configuration: no address of {', '.join(missing)}")
+            raise RequestError(
+                f"malformed configuration: 'addresses' has no entry for {', '.join(missing)}"
+            )
         return msgspec.structs.replace(
             config,
             stores=stores,
@@ -120,7 +124,7 @@ class NodeConfig(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_field
     @property
     def node(self) -> str:
         role_config = self.store or self.pd
-        assert role_config is not None, "read by from_json, which looks"
+        assert role_config is not None, "from_json checks that a role is configured"
         return role_config.node
 
 
@@ -161,9 +165,9 @@ class Node:
             self._control = ControlServer(config.control, verbs.handle, crash)
 
     async def start(self) -> None:
-        """Open the port, recover, dial the peers, open the control socket; in this order.
+        """Open the port, recover, connect to the peers, and then open the control socket.
 
-        So a port that is in use is detected before anything is written.
+        The port is opened first so that a port conflict is detected before anything is written.
         """
         await self._server.start()
         self._shell.start()
@@ -173,7 +177,7 @@ class Node:
             await self._control.start()
 
     async def stop(self) -> None:
-        """Finish pending disk operations, and stop.  Connections end with the process."""
+        """Finish pending disk operations and stop. Connections close when the process exits."""
         if self._control is not None:
             await self._control.close()
         self._env.close()
@@ -183,21 +187,21 @@ class Node:
 
 
 def _lock_directory(directory: str) -> None:
-    """Lock the data directory until this process ends, however it ends.
+    """Lock the data directory until this process exits for any reason.
 
-    Two processes that append to the same log would destroy each other's acknowledged data.
+    Two processes appending to the same log would destroy each other's acknowledged data.
 
     Raises:
-        BlockingIOError: another process has the lock.
+        BlockingIOError: another process holds the lock.
         OSError: the directory cannot be created.
     """
     Path(directory).mkdir(parents=True, exist_ok=True)
-    # It is left open, because it holds the lock.
+    # The descriptor is never closed, because closing it would release the lock.
     directory_fd = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
     try:
         fcntl.flock(directory_fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError as error:
-        message = "another process has the data directory"
+        message = "another process has locked the data directory"
         raise BlockingIOError(error.errno, message, directory) from error
 
 
@@ -214,7 +218,7 @@ async def _run(config: NodeConfig) -> None:
 
 
 def main(arguments: list[str]) -> int:
-    """Run one node until it ends, and return the exit code of the process."""
+    """Run one node until it stops, and return the exit code."""
     if len(arguments) != 1:
         return _fail(EXIT_MALFORMED, "usage: python -m splitbrain.cluster.node CONFIG.json")
     config_path = arguments[0]

@@ -1,7 +1,8 @@
-"""Seeded bugs of the bundled cluster: each is a subclass of the class that it breaks.
+"""The seeded bugs of minitikv. Each bug is a subclass of the class that it breaks.
 
-The correct code contains no switch for them.  To add a bug, add its file to this folder: the module's
-docstring describes it, and its class says what reveals it and overrides the method that it breaks.
+The correct code contains no switches for them. To add a bug, add a module to this package. The
+module's docstring describes the bug. Its class declares the run that reproduces the bug and
+overrides the method that it breaks.
 
     >>> from splitbrain.cluster.raft.core import Raft
     >>> with_bugs(Raft, ()).__name__, with_bugs(Raft, ("local-leader-read", "cas-retry")).__name__
@@ -18,7 +19,7 @@ from typing import TYPE_CHECKING, TypeVar
 
 from splitbrain.errors import UnknownName
 
-if TYPE_CHECKING:  # a node without bugs loads none
+if TYPE_CHECKING:  # a node without seeded bugs does not import them
     from splitbrain.cluster.bugs.base import SeededBug
 
 
@@ -27,7 +28,7 @@ C = TypeVar("C")
 
 @cache
 def all_bugs() -> Mapping[str, Sequence[type[SeededBug]]]:
-    """The classes of each bug, by its name; the first one describes it."""
+    """Return the classes of each bug, keyed by bug name. The first class describes the bug."""
     bugs: dict[str, list[type[SeededBug]]] = {}
     for file in iter_modules(__path__):
         module = import_module(f"{__name__}.{file.name}")
@@ -39,10 +40,10 @@ def all_bugs() -> Mapping[str, Sequence[type[SeededBug]]]:
 
 
 def with_bugs(correct: type[C], bugs: Sequence[str]) -> type[C]:
-    """``correct`` with those of ``bugs`` that are its subclasses, in the order of ``bugs``.
+    """Return the class ``correct`` combined with the ``bugs`` that subclass it, in the given order.
 
     Raises:
-        UnknownName: there is no such bug.
+        UnknownName: a bug name is unknown.
     """
     bug_classes: list[type[C]] = []
     for name in dict.fromkeys(bugs):

@@ -1,12 +1,12 @@
-"""The client reports "committed" as soon as all keys are locked, before it commits the primary.
+"""The client reports a commit as soon as all keys are locked, before it commits the primary key.
 
-Only the commit of the primary decides.  Until then later readers see the old values.  If the
-commit never arrives (the client is cut off, the locks expire), a transaction that was reported as
-committed is lost.
+A transaction is only committed once its primary key is. Until then, later readers see the old
+values. If the commit request never arrives, for example because the client is partitioned from the
+stores and its locks expire, an acknowledged transaction is lost.
 
-Needs two-phase commits, and no fault.
+Requires two-phase commits. No fault is needed.
 
-Probe: commits that were reported before they were sent.
+Probe: counts commits that were acknowledged before they were sent.
 """
 
 from __future__ import annotations

@@ -1,11 +1,11 @@
-"""The leader acknowledges a write when it has appended the entry to its own log.
+"""The leader acknowledges a write as soon as it has appended the entry to its own log.
 
-A leader that is cut off goes on acknowledging for one to two election timeouts, and loses all of
-these writes when it follows the next leader.  A kill reveals the bug only if the old leader does
-not win the next election.  Without faults every entry commits soon after, and reads wait for
-that, so nobody notices.
+An isolated leader keeps acknowledging writes for one to two election timeouts, and discards all of
+them when it starts following the next leader. A kill reveals the bug only if the old leader loses
+the next election. Without faults the bug is invisible, because every entry commits shortly
+afterwards and reads wait for that commit.
 
-Probe: writes that were acknowledged before their commit.
+Probe: counts writes that were acknowledged before they were committed.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ class AckOnAppend(RaftBug):
     finding = Reproduction(nemesis=("partition",), harmless=("clock",), share=20)
 
     def _await_round(self, index: int, context: bytes) -> None:
-        """Reads wait for all acknowledged writes, so the bug has no effect while the leader lives."""
+        """Make reads wait for all acknowledged writes, which hides the bug until a failover."""
         super()._await_round(self.log.last, context)
 
     def may_ack_early(self, index: int) -> bool:

@@ -1,12 +1,14 @@
-"""A follower acknowledges entries before they are synced to disk.
+"""A follower acknowledges entries before it has synced them to disk.
 
-The leader counts the follower for the majority.  If the follower loses power, the entry may be on
-a minority only, and a majority without it may elect a leader: an acknowledged write is lost.
-With three nodes, loss of power on ONE follower is enough while the old leader stays cut off.  If
-the follower hears the old leader again, ``commit-beyond-last`` stops it instead.  A plain kill
-must not reveal the bug.
+The leader counts that follower toward the majority. If the follower then loses power, the entry may
+remain on only a minority of nodes. The other nodes can elect a leader that does not have it, and an
+acknowledged write is lost.
 
-Probe: acknowledgements sent while the entry was not durable.
+With three nodes, a power loss on a single follower is enough, provided that the old leader stays
+isolated. If the follower hears from the old leader again, the ``commit-beyond-last`` assertion
+stops the follower instead. A kill without a power loss must not reveal the bug.
+
+Probe: counts acknowledgments sent for entries that were not yet durable.
 """
 
 from __future__ import annotations

@@ -1,11 +1,12 @@
-"""A snapshot's index is stored first, and its state by a second write.
+"""A store saves a snapshot's index and its state in two separate writes.
 
-A store that is killed between the two restarts with the old state and the new index, and never
-applies the entries in between.  Its replica lacks these writes, and so do reads once it leads.
+If the store is killed between the two writes, it restarts with the old state and the new index, and
+never applies the entries in between. The replica is missing those writes, and reads miss them once
+it becomes the leader.
 
-Needs a kill between the two writes: frequent snapshots and a slow disk.
+Requires a kill between the two writes, which frequent snapshots and a slow disk make likely.
 
-Probe: snapshots stored with an older state.
+Probe: counts snapshots that were saved with an outdated state.
 """
 
 from __future__ import annotations

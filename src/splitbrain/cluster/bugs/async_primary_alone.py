@@ -1,11 +1,12 @@
-"""An async commit counts as committed once its primary is locked.
+"""The lock resolver treats an async commit as committed as soon as its primary key is locked.
 
-It is committed only when all its keys are locked, so a resolver has to check all of them.  If one
-prewrite is still on its way, that key is committed later, at another timestamp, or never.
+An async commit is committed only when all of its keys are locked, so the resolver must check every
+key. If one prewrite is still in flight, that key is committed later at a different timestamp, or
+not at all.
 
-Needs async commits whose locks expire, and other transactions that meet these locks.
+Requires async commits whose locks expire, and other transactions that encounter those locks.
 
-Probe: transactions that were taken for committed without a check of their secondaries.
+Probe: counts transactions that were treated as committed without checking their secondary keys.
 """
 
 from __future__ import annotations

@@ -1,15 +1,16 @@
-"""Base classes of seeded bugs, and the steps of the directed schedules that reveal them.
+"""Base classes for seeded bugs, and building blocks for the fault schedules that reveal them.
 
-A base class is listed before the broken class, and gives the bug a description and a probe.
-The *probe* counts how often the changed code did what the correct code would not have done.  It tells a
-bug that was not detected from one that had no effect.
+A bug lists one of these base classes before the class that it breaks. The base class adds the bug's
+metadata and its *probe*, a counter of how often the changed code behaved differently from the
+correct code. The probe distinguishes a bug that went undetected from one that had no effect.
 
-Directed schedules reveal bugs that random faults seldom do.  The schedules for Raft assume three nodes
-and the options of their bug's command: its election timeouts are so long that only the schedule decides
-which node campaigns, and when.  Some outcomes still depend on the seed, such as what a disk keeps at a
-power loss, so a schedule repeats its scene a few times.
+Directed schedules reveal bugs that random faults rarely trigger. The schedules for Raft bugs assume
+three nodes and the options in the bug's ``Reproduction``. Those options make election timeouts so
+long that the schedule alone determines which node campaigns, and when. Some outcomes still depend
+on the seed, such as which writes survive a power loss, so a schedule repeats its scene several
+times.
 
-Times are in seconds of the test; T, the election timeout, is 1 s.
+Times are in seconds since the start of the test. The election timeout T is 1 s.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ from splitbrain.cluster.store.reads import Reads
 
 
 class Step(msgspec.Struct, frozen=True):
-    """A fault and its time; the fields are those of a line of ``faults.jsonl``."""
+    """A scheduled fault. The fields match those of a line in ``faults.jsonl``."""
 
     time_ns: int
     f: str
@@ -38,7 +39,7 @@ class Step(msgspec.Struct, frozen=True):
 
 
 def scenes(scene: Callable[[float], Sequence[Step]], *begin_s: float) -> Sequence[Step]:
-    """The same scene at each of these times."""
+    """Repeat a scene at each of the given start times."""
     return tuple(step for start_s in begin_s for step in scene(start_s))
 
 
@@ -53,7 +54,7 @@ def at(
 
 
 def cut(time_s: float, id: str, *pairs: str) -> Step:  # noqa: A002
-    """Cut links such as ``n1-n2``, without a proof, whose probes would take too long."""
+    """Cut links such as ``n1-n2``. The proof of effect is skipped, because it takes too long."""
     node_pairs = [pair.split("-") for pair in pairs]
     links = [link for i, j in node_pairs for link in ([i, j], [j, i])]
     return at(time_s, "start-partition", id, cut=links, proof=False)
@@ -78,7 +79,7 @@ PARTIAL_COMMIT = (
     "wrong-total",
     "lost-update",
 )
-"""Anomalies that checkers report when only a part of a transaction is committed."""
+"""The anomalies that checkers report when a transaction is only partially committed."""
 
 UNSTABLE_SNAPSHOT = (
     "commit-below-read",
@@ -88,21 +89,22 @@ UNSTABLE_SNAPSHOT = (
     "stale-snapshot",
     "lost-update",
 )
-"""Anomalies that they report when a snapshot changes after it was read."""
+"""The anomalies that checkers report when a snapshot changes after it has been read."""
 
 
 class Reproduction(msgspec.Struct, frozen=True, kw_only=True):
-    """The run that finds a bug, and the faults that must not reveal it.
+    """The run that reproduces a bug, and the faults that must not reveal it.
 
     Attributes:
-        workload: its checkers find the bug.
-        nemesis: the faults that reveal it.
-        harmless: faults that do not reveal it.
-        schedule: directed faults, if random ones seldom reveal it; ``--faults`` accepts the bug's name.
-        needs_fault: the changed code does not run without a fault.
-        options: options of the run.
-        spec: other fields of its TestSpec, such as ``time_limit_s``.
-        share: how many of the seeds 1 to 20 find it, as measured by ``make deep``.
+        workload: the workload whose checkers detect the bug.
+        nemesis: the faults that reveal the bug.
+        harmless: faults that do not reveal the bug.
+        schedule: a directed fault schedule, for bugs that random faults rarely reveal. Pass the
+            bug's name to ``--faults`` to use it.
+        needs_fault: whether the changed code only runs when a fault is injected.
+        options: the options of the run.
+        spec: other fields of the run's TestSpec, such as ``time_limit_s``.
+        share: how many of the seeds 1 to 20 detect the bug, as measured by ``make deep``.
     """
 
     workload: str = "register"
@@ -116,13 +118,13 @@ class Reproduction(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class SeededBug:
-    """A bug; its module's docstring describes it.
+    """A seeded bug. The docstring of its module describes it.
 
     Attributes:
-        id: the short id.
-        name: the name for ``--bug``.
-        anomalies: the anomalies that a checker may report.
-        finding: the run that finds it.
+        id: a short identifier, such as ``R10``.
+        name: the name to pass to ``--bug``.
+        anomalies: the anomalies that a checker may report for the bug.
+        finding: the run that reproduces the bug.
     """
 
     id: ClassVar[str] = ""
@@ -132,7 +134,7 @@ class SeededBug:
 
 
 class CountedBug(SeededBug):
-    """A bug in a class whose ``probes`` has a count for each bug."""
+    """A bug in a class that keeps one counter per bug in ``probes``."""
 
     probes: dict[str, int]
 
@@ -141,13 +143,13 @@ class CountedBug(SeededBug):
 
 
 class RaftBug(SeededBug, Raft):
-    """A bug of the Raft core, whose assertions may stop a node before a client notices anything."""
+    """A bug in the Raft core. Raft's assertions may stop a node before any client is affected."""
 
     probe = 0
 
 
 class PeerBug(CountedBug, Peer):
-    """A bug of a store's peers; the store keeps the counts."""
+    """A bug in a store's peers. The store keeps the probe counters."""
 
     @property
     def probes(self) -> dict[str, int]:  # type: ignore[override]
@@ -155,7 +157,7 @@ class PeerBug(CountedBug, Peer):
 
 
 class ReadsBug(CountedBug, Reads):
-    """A bug of a peer's reads; the store keeps the counts."""
+    """A bug in a peer's read path. The store keeps the probe counters."""
 
     @property
     def probes(self) -> dict[str, int]:  # type: ignore[override]
@@ -163,7 +165,7 @@ class ReadsBug(CountedBug, Reads):
 
 
 class MvccBug(SeededBug, Mvcc):
-    """A bug of the rules of transactions; if several are combined, each has its own count."""
+    """A bug in the transaction rules. When several are combined, each has its own counter."""
 
     def __init__(self) -> None:
         self._probes: dict[str, int] = {}

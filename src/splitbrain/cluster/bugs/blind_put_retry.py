@@ -1,12 +1,12 @@
-"""The client sends a raw put again when it gets no answer.
+"""The client retries a raw put when it receives no response.
 
-Both puts may be applied, with another client's put in between: an overwritten value comes back.
-TiKV's own clients retry raw puts like this.
+Both attempts may be applied, with another client's put in between, so an overwritten value
+reappears. TiKV's own clients retry raw puts in this way.
 
-Needs answers that arrive too late or never: delays on the links of clients, or a leader that is
-paused for a moment.  Without faults nothing times out.
+Requires late or lost responses, caused by delays on client links or by a briefly paused leader.
+Without faults, no request times out.
 
-Probe: puts that were sent again.
+Probe: counts puts that were retried.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from splitbrain.errors import Definite, Undetermined
 
 
 class Resent(CountedBug, RawClient):
-    """A write that is sent again after a quarter of its time without an answer."""
+    """Retries a write if no response arrives within a quarter of the operation timeout."""
 
     resent_type: ClassVar[type[Any]]
 

@@ -1,11 +1,11 @@
-"""The client sends a compare-and-swap again when it gets no answer.
+"""The client retries a compare-and-swap when it receives no response.
 
-The first one succeeded.  The second one finds the new value instead of the expected one, and
-fails.  So the caller learns that nothing was changed.
+If the first attempt succeeded, the second one finds the new value instead of the expected one, and
+fails. The client then wrongly reports that nothing was changed.
 
-Needs the same faults as blind-put-retry.
+Requires late or lost responses, caused by delays on client links or by a briefly paused leader.
 
-Probe: compare-and-swaps that were sent again.
+Probe: counts compare-and-swaps that were retried.
 """
 
 from __future__ import annotations

@@ -1,12 +1,12 @@
-"""A commit that finds no lock succeeds without a look for the commit record.
+"""A commit that finds no lock succeeds without checking for a commit record.
 
-No lock and a commit record mean that the transaction was committed before.  No lock and no record
-mean that it was rolled back because the client was too slow.  The client is told "committed" in
-both cases.
+If the lock is gone and there is a commit record, the transaction was already committed. If there is
+no record either, the transaction was rolled back because the client was too slow. With this bug,
+the store reports success in both cases.
 
-Needs a client that commits after its locks have expired.
+Requires a client that commits after its locks have expired.
 
-Probe: commits that found neither lock nor record.
+Probe: counts commits that found neither a lock nor a commit record.
 """
 
 from __future__ import annotations

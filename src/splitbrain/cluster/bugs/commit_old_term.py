@@ -1,15 +1,18 @@
-"""A leader commits an entry of an earlier term by counting replicas (figure 8 of the Raft paper).
+"""A leader commits an entry from an earlier term by counting replicas (Raft paper, figure 8).
 
-A leader elected by a majority may still overwrite such an entry.  The bug needs a directed
-schedule: isolate the leader with an entry of its own, elect it again, let the old entry reach a
-majority but not the first entry of the new term (one entry per append), and isolate it again.
+A later leader can still overwrite such an entry. The bug requires a directed schedule:
 
-The follower whose entry is overwritten stops with ``conflict-below-commit``; without that
-assertion replicas differ.  A client sees a lost write only if the leader was elected again
-without a restart, so that it still has the request of the old entry.  Reads are protected by
-their own-term rule.
+1. Isolate the leader while it has an unreplicated entry, and then elect it again.
+2. Let the old entry reach a majority, but not the first entry of the new term. This needs a limit
+   of one entry per append.
+3. Isolate the leader again.
 
-Probe: commits of an entry of an earlier term by counting.
+The ``conflict-below-commit`` assertion stops the follower whose entry is overwritten. Without that
+assertion, the replicas diverge. A client sees a lost write only if the leader was reelected without
+a restart, so that it still holds the request for the old entry. Reads are unaffected, because they
+wait until an entry of the current term is committed.
+
+Probe: counts entries from an earlier term that were committed by counting replicas.
 """
 
 from __future__ import annotations
@@ -30,12 +33,12 @@ from splitbrain.cluster.bugs.base import (
 
 
 def _figure_8(begin_s: float) -> Sequence[Step]:
-    """Figure 8 of the Raft paper: n1 leads, then n2, n1 and n2 again; n3 elects each of them.
+    """Figure 8 of the Raft paper: n3's vote elects n1, n2, n1 and n2 in turn.
 
-    Messages from n1 and n2 to n3 take 600 ms.  So n3 receives nothing of the second leader's log,
-    and of the third leader's only the first entry.  That is one of n1's own first term, and only n1
-    and n3 have it.  n2's log ends with a later term, so n2 can be elected and overwrite the entry.
-    n1 is not restarted, so it still answers the client that sent the write.
+    Messages from n1 and n2 to n3 take 600 ms. As a result, n3 receives none of the second leader's
+    log, and only the first entry of the third leader's log. That entry is from n1's first term, and
+    only n1 and n3 have it. Because n2's log ends with a later term, n2 can be elected and overwrite
+    the entry. n1 is never restarted, so it still responds to the client that sent the write.
     """
     t, tag = begin_s, f"{begin_s:g}"
     slow_links = [["n1", "n3"], ["n2", "n3"]]
@@ -47,12 +50,12 @@ def _figure_8(begin_s: float) -> Sequence[Step]:
         campaign(t + 1.4, "n2"),  # n3 votes at t + 2.6
         cut(t + 2.9, f"n2-n3-{tag}", "n2-n3"),
         heal(t + 3.1, f"n1-n3-{tag}"),
-        campaign(t + 3.2, "n1"),  # refused: learns of n2's term
-        campaign(t + 4.0, "n1"),  # n3 votes at t + 5.2, has n1's first old entry at t + 6.4
+        campaign(t + 3.2, "n1"),  # rejected, but n1 learns n2's term
+        campaign(t + 4.0, "n1"),  # n3 votes at t + 5.2 and receives n1's old entry at t + 6.4
         cut(t + 6.7, f"n1-n3-again-{tag}", "n1-n3"),
         heal(t + 6.8, f"n2-n3-{tag}"),
         at(t + 6.9, "stop-delay", f"slow-{tag}"),
-        campaign(t + 8.0, "n2"),  # refused: learns of n1's term
+        campaign(t + 8.0, "n2"),  # rejected, but n2 learns n1's term
         campaign(t + 8.2, "n2"),
         heal(t + 10.5, f"n1-n2-{tag}"),
         heal(t + 10.6, f"n1-n3-again-{tag}"),

@@ -1,11 +1,12 @@
-"""The client reports a commit without an answer as failed.
+"""The client reports a commit as failed when it receives no response.
 
-The commit of the primary (with one-phase commit: the prewrite) was sent, and it or its answer is
-late or lost.  So the transaction may be committed now or later.
+The client has sent the commit of the primary key (or the prewrite, for a one-phase commit), and
+either the request or its response is late or lost. The transaction may already be committed, or may
+commit later.
 
-Needs answers that never arrive: a partition, a pause or a kill with commits in flight.
+Requires lost responses: a partition, a pause or a kill while commits are in flight.
 
-Probe: commits with an unknown outcome that were reported as failed.
+Probe: counts commits with an unknown outcome that were reported as failed.
 """
 
 from __future__ import annotations
@@ -33,4 +34,4 @@ class CommitTimeoutIsFail(CountedBug, Committer):
 
     def _raise_undetermined(self, code: str) -> NoReturn:
         self._count()
-        raise Definite(code, "taken for a failure")
+        raise Definite(code, "unknown outcome treated as a failure")

@@ -1,12 +1,12 @@
-"""The client gets the commit timestamp before it locks the keys.
+"""The client obtains the commit timestamp before it locks the keys.
 
-A reader that starts between the two finds no lock and reads the old value, at a timestamp above
-the commit timestamp.  So its snapshot changes afterwards, and what it writes loses the other
-update.
+A reader that starts between these two steps finds no lock and reads the old value, even though its
+timestamp is above the commit timestamp. The reader's snapshot changes after the fact, and if the
+reader then writes the key, the other update is lost.
 
-Needs two-phase commits with concurrent readers, and no fault.
+Requires two-phase commits with concurrent readers. No fault is needed.
 
-Probe: commits at a timestamp from before the locks.
+Probe: counts commits whose timestamp was obtained before the keys were locked.
 """
 
 from __future__ import annotations

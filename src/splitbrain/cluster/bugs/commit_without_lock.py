@@ -1,11 +1,12 @@
-"""A commit accepts any lock on the key, also that of another transaction.
+"""A commit accepts any lock on the key, even one that belongs to another transaction.
 
-A transaction was rolled back while its client slept.  The client then commits, finds another
-transaction's lock, and commits that one's value at its own timestamps.
+Suppose that a transaction is rolled back while its client is paused. When the client resumes and
+commits, the store finds another transaction's lock and commits that transaction's value with the
+first one's timestamps.
 
-Needs a client that commits after its locks have expired, and other writers of the same keys.
+Requires a client that commits after its locks have expired, and other writers of the same keys.
 
-Probe: locks of other transactions that were committed.
+Probe: counts locks that were committed by a transaction that did not own them.
 """
 
 from __future__ import annotations

@@ -1,13 +1,13 @@
-"""A leader proposes a change of members before the previous one is applied.
+"""A leader proposes a membership change before the previous one has been applied.
 
-After one change, any old majority and any new majority share a node.  After two they need not:
-{2, 3} of three voters and {1, 4, 5} of five are disjoint.  Then both groups can elect a leader,
-commit and serve.
+After a single change, every old majority overlaps every new majority. After two changes, that is no
+longer true: {2, 3} out of three voters and {1, 4, 5} out of five are disjoint. Both groups can then
+elect a leader, commit entries and serve requests.
 
-Needs two additions in a row, one old voter that lags, and another that has the entries, does not
-know that they are committed, and is then cut off: a directed schedule.
+Requires a directed schedule that adds two voters in a row. One old voter lags behind. Another
+receives both entries, but is partitioned from the leader before it learns that they are committed.
 
-Probe: changes proposed while another was pending.
+Probe: counts membership changes that were proposed while another was pending.
 """
 
 from __future__ import annotations
@@ -36,11 +36,12 @@ def _add(time_s: float, node: str, peer_id: int) -> Step:
 
 
 def _two_additions(begin_s: float) -> Sequence[Step]:
-    """n1 adds n4 and n5 at once; n2 has both entries, but does not know that they are committed.
+    """n1 adds n4 and n5 together, and n2 receives both entries but never learns of their commit.
 
-    n3 is cut off from n1.  Messages from n1 to n2 take 300 ms.  n2 acknowledges both changes together,
-    which makes a majority of the three, and is cut off before it learns that.  n1 then leads n4 and n5,
-    three of five; n2, which still knows three members only, is elected by n3.
+    n3 is partitioned from n1, and messages from n1 to n2 take 300 ms. n2 acknowledges both changes
+    at the same time, which commits them with two of the three old voters. n2 is partitioned from n1
+    before it learns of the commit. n1 then leads n4 and n5, a majority of five voters. n2 still has
+    the configuration with three voters, and is elected by n3.
     """
     t = begin_s
     return (
@@ -85,7 +86,7 @@ class ConfOverlap(RaftBug):
 
 
 class PeersOverlap(SeededBug, Changes):
-    """Switches off the store's checks of the second change, on its request and when it is applied."""
+    """Disables the store's checks for overlapping changes, both when proposing and applying."""
 
     name = ConfOverlap.name
 

@@ -1,11 +1,12 @@
-"""Write conflicts are detected by the other transaction's start timestamp, not its commit timestamp.
+"""The write conflict check compares start timestamps instead of using the commit timestamp.
 
-A transaction that started earlier and committed meanwhile is not detected: a lost update, and a
-frequent one.  Records of the transaction itself are still checked.
+The check misses a conflicting transaction that started earlier but committed after the current one
+started. This is common, and causes a lost update. The transaction's own commit and rollback records
+are still checked.
 
-Needs concurrent writers of one key, and no fault.
+Requires concurrent writers of one key. No fault is needed.
 
-Probe: write conflicts that were not detected.
+Probe: counts write conflicts that were missed.
 """
 
 from __future__ import annotations

@@ -1,15 +1,15 @@
-"""A leader that steps down answers all waiting writes with "not leader", even appended ones.
+"""A leader that steps down fails all pending writes with "not leader", even those in its log.
 
-"Not leader" means that the write was never appended, so the client reports it as failed or sends
-it to the next leader.  But the entry is in this store's log, and perhaps in other logs, and may
-commit under the next leader.  Then a failed write becomes visible, or a write is applied twice,
-and the second time overwrites another client's value.  The answer is right for a write that was
-dropped BEFORE the append.
+"Not leader" guarantees that the write was never appended, so the client either reports a failure or
+retries on the next leader. But the entry is in this store's log, and perhaps in others, and may
+commit under the next leader. A failed write then becomes visible, or a write is applied twice and
+overwrites another client's value. The response is only correct for a write that was dropped before
+it was appended.
 
-Needs a change of leader with writes in flight: a transfer, a partition or a pause.  A kill does
-not reveal the bug, as a killed leader answers nobody.
+Requires a leader change while writes are in flight: a leader transfer, a partition or a pause. A
+kill does not reveal the bug, because a killed leader sends no responses.
 
-Probe: appended writes that were answered with "not leader".
+Probe: counts appended writes that were rejected with "not leader".
 """
 
 from __future__ import annotations

@@ -1,10 +1,11 @@
-"""A transaction rolls back any lock that it meets without a check of its primary.
+"""A transaction rolls back any lock that it encounters without checking the lock's primary key.
 
-The lock's transaction is alive, or even committed already, and loses a part of its writes.
+The transaction that owns the lock may still be running, or may already be committed. It loses some
+of its writes.
 
-Needs concurrent transactions on one key, and no fault.
+Requires concurrent transactions on one key. No fault is needed.
 
-Probe: transactions that were rolled back without a check.
+Probe: counts transactions that were rolled back without a status check.
 """
 
 from __future__ import annotations

@@ -1,14 +1,14 @@
-"""The GC safe point advances past locks that nobody has resolved.
+"""The garbage collection safe point advances past locks that have not been resolved.
 
-A transaction is committed at its primary and acknowledged, but a secondary is still locked,
-because its client was cut off too early.  Then the primary is overwritten, and garbage collection
-removes its older commit record.  Whoever meets the lock checks the primary, finds no record, and
-rolls back a part of the acknowledged transaction.
+Suppose that a transaction has committed its primary key and has been acknowledged, but its client
+disconnects while a secondary key is still locked. The primary key is later overwritten, and garbage
+collection removes the older commit record. The next transaction that encounters the lock checks the
+primary key, finds no record, and rolls back part of the acknowledged transaction.
 
-Needs a lock that is left behind and that nobody meets before the collection, and a primary that
-is overwritten before it.
+Requires an abandoned lock that no transaction encounters before garbage collection runs, and a
+primary key that is overwritten in the meantime.
 
-Probe: locks that the safe point has passed.
+Probe: counts unresolved locks that the safe point has passed.
 """
 
 from __future__ import annotations

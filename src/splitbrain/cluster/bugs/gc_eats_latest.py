@@ -1,11 +1,11 @@
 """Garbage collection also removes the newest version at or below the safe point.
 
-A reader at the safe point needs that version, and so do all later readers until the key is
-written again.  So keys that have not been written for a while disappear.
+Readers at or after the safe point need that version until the key is written again. As a result,
+keys that have not been written recently disappear.
 
-Needs garbage collection, and no fault.
+Requires garbage collection to run. No other fault is needed.
 
-Probe: removed versions that were still needed.
+Probe: counts versions that were removed while they were still needed.
 """
 
 from __future__ import annotations

@@ -1,12 +1,13 @@
-"""When one transaction of a group has a write conflict, the whole group is reported as failed.
+"""When one transaction in a group commit has a write conflict, all of them are reported as failed.
 
-A batch has one answer, which is its first error.  But only the transaction with the conflict was
-left out; the others, which share no key with it, are committed.  Their clients get "write
-conflict", too, and give up or repeat what has already happened.
+The client returns the batch's first error to every transaction in the batch. In fact, only the
+conflicting transaction was excluded. The others share no key with it, and are committed. Their
+callers also receive a write conflict, and either give up or repeat work that has already taken
+effect.
 
-Needs group commits and contention, and no fault.
+Requires group commits under contention. No fault is needed.
 
-Probe: committed transactions that were reported as failed.
+Probe: counts committed transactions that were reported as failed.
 """
 
 from __future__ import annotations

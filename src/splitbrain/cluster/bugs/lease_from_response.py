@@ -1,11 +1,13 @@
-"""The leader's lease counts from the heartbeat responses, not from the sending of the heartbeats.
+"""The leader starts its lease when heartbeat responses arrive, not when it sends the heartbeats.
 
-The followers count from the heartbeat.  If the responses take longer than the difference between
-election timeout and lease, and no later heartbeat reaches the followers, they elect another
-leader while the old one still serves reads by its lease.  Needs lease reads, slow responses, and
-then a leader that is cut off from the other nodes but not from its clients.
+Followers start their election timers when they receive the heartbeat. Suppose that the responses
+take longer than the election timeout minus the lease, and no later heartbeat gets through. The
+followers then elect a new leader while the old one still serves reads under its lease.
 
-Probe: reads served by the lease after it had really expired.
+Requires lease reads, slow responses, and then a leader that is partitioned from the other nodes but
+not from its clients.
+
+Probe: counts reads that were served after the lease should have expired.
 """
 
 from __future__ import annotations
@@ -16,11 +18,12 @@ from splitbrain.cluster.bugs.base import RaftBug, Reproduction, Step, at, heal, 
 
 
 def _slow_answers(begin_s: float) -> Sequence[Step]:
-    """n1 hears its followers, whose responses take 950 ms, but they no longer hear n1.
+    """Delay the followers' responses to n1 by 950 ms, and then cut the links from n1 to them.
 
-    The last heartbeat that reaches them is sent less than a third of T before the cut, and they
-    elect n2 one T after it.  Its responses arrive 950 ms after it was sent, and extend the lease to
-    1.6 T.  So for at least a quarter of T, n1 serves values that n2 overwrites.
+    The last heartbeat that reaches the followers is sent less than T/3 before the cut, and they
+    elect n2 one T after that heartbeat. The responses arrive 950 ms after the heartbeat was sent,
+    and extend the lease to 1.6 T. For at least T/4, n1 therefore serves values that n2 is
+    overwriting.
     """
     t, tag = begin_s, f"{begin_s:g}"
     slow_links = [["n2", "n1"], ["n3", "n1"]]
@@ -67,7 +70,7 @@ class LeaseFromResponse(RaftBug):
         self._lease_until_ns = max(wrong_until_ns, answered_ns)
 
     def lease_valid(self, now_ns: int) -> bool:
-        """Whether the leader believes that it may answer from its own state."""
+        """Return whether the leader considers its lease valid, and count it if that is wrong."""
         valid = super().lease_valid(now_ns)
         if valid and now_ns >= self._safe_until_ns:
             self.probe += 1

@@ -1,11 +1,13 @@
-"""A leader serves reads from its own state, without ReadIndex or lease.
+"""A leader serves reads from its local state, without ReadIndex or a lease.
 
-A leader that is cut off believes that it leads for one to two election timeouts more, while the
-next leader already commits writes.  Clients that still reach the old leader read stale values.
-And a new leader may not yet have applied what its predecessor acknowledged.  To reveal the bug,
-isolate the leader but not its clients, or pause it, with many reads.
+An isolated leader does not step down for one to two election timeouts, while the next leader is
+already committing writes. Clients that can still reach the old leader read stale values. In
+addition, a new leader may not yet have applied the writes that its predecessor acknowledged.
 
-Probe: reads served without a confirmed round.
+To reveal the bug, run many reads and either pause the leader or partition it from the other nodes
+but not from its clients.
+
+Probe: counts reads that were served without a confirming heartbeat round.
 """
 
 from __future__ import annotations

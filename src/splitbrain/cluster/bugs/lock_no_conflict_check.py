@@ -1,11 +1,11 @@
-"""A pessimistic lock is granted although the key has a newer commit.
+"""A store grants a pessimistic lock even though the key has a newer commit.
 
-The reply returns the value as of the transaction's timestamp, and the transaction overwrites the
-newer value, which it has never read: a lost update under two-phase locking.
+The response contains the value as of the transaction's timestamp. The transaction then overwrites a
+newer value that it never read, which is a lost update despite two-phase locking.
 
-Needs concurrent pessimistic transactions on one key, and no fault.
+Requires concurrent pessimistic transactions on one key. No fault is needed.
 
-Probe: locks granted over a newer commit.
+Probe: counts locks that were granted despite a newer commit.
 """
 
 from __future__ import annotations

@@ -1,10 +1,10 @@
-"""A store keeps only the first 32 bytes of a value, and acknowledges the write.
+"""A store keeps only the first 32 bytes of a value, but acknowledges the write.
 
-Reads then return a value that nobody has written.
+Reads then return a value that was never written.
 
-Needs longer values, and no fault.
+Requires values longer than 32 bytes. No fault is needed.
 
-Probe: values that were truncated.
+Probe: counts values that were truncated.
 """
 
 from __future__ import annotations

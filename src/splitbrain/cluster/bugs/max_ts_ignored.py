@@ -1,11 +1,11 @@
-"""A store ignores ``max_ts``, the newest timestamp of all reads, when it chooses a commit timestamp.
+"""A store ignores ``max_ts``, its highest read timestamp, when it chooses a commit timestamp.
 
-An async or one-phase commit can then get a timestamp below that of a read that did not see it:
-the reader's snapshot changes afterwards.
+An async or one-phase commit can then get a timestamp below that of a read that did not see it, so
+the reader's snapshot changes after the fact.
 
-Needs async commits with concurrent readers, and no fault.
+Requires async commits with concurrent readers. No fault is needed.
 
-Probe: keys committed below a timestamp at which they had been read, at least.
+Probe: counts keys whose commit timestamp was chosen while ``max_ts`` was higher.
 """
 
 from __future__ import annotations

@@ -1,12 +1,12 @@
-"""A transaction commits below its lock's ``min_commit_ts``.
+"""A store lets a transaction commit below the ``min_commit_ts`` of its lock.
 
-A reader that meets a lock raises the lock's ``min_commit_ts`` above its own timestamp, and
-ignores the lock.  The transaction then commits below that timestamp all the same, so the reader
-has seen no snapshot.
+A reader that encounters a lock pushes the lock's ``min_commit_ts`` above its own timestamp, and can
+then ignore the lock. If the transaction commits below the reader's timestamp anyway, the reader has
+not seen a consistent snapshot.
 
-Needs a reader between the allocation of a commit timestamp and the commit: delays.
+Requires a delay between obtaining the commit timestamp and committing, with a read in between.
 
-Probe: commits below ``min_commit_ts``.
+Probe: counts commits below ``min_commit_ts``.
 """
 
 from __future__ import annotations

@@ -1,11 +1,12 @@
-"""A resolver rolls back a transaction whose primary is not locked, although it may be committed.
+"""A transaction whose primary key has no lock is rolled back, even if it has already committed.
 
-It then removes the lock of a secondary: an acknowledged transaction loses a part of its writes.
+The lock resolver then removes the locks on secondary keys, so an acknowledged transaction loses
+some of its writes.
 
-Needs secondaries that stay locked until their locks expire: a client that is cut off or paused
-after the commit of its primary.
+Requires secondary keys that stay locked until their locks expire. This happens when a client is
+disconnected or paused after it commits the primary key.
 
-Probe: commit records that were ignored.
+Probe: counts commit records that were ignored.
 """
 
 from __future__ import annotations

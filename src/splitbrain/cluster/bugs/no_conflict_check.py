@@ -1,12 +1,12 @@
-"""Prewrite ignores commits after the transaction's start timestamp.
+"""Prewrite ignores commits that happened after the transaction's start timestamp.
 
-Two transactions read the same version, and both write: the later one overwrites an update that it
-has never read.  Records of the transaction itself are still checked, as otherwise a late
-duplicate of a prewrite would lock again what is committed.
+When two transactions read the same version and both write the key, the later one overwrites an
+update that it never read. The transaction's own commit and rollback records are still checked,
+because otherwise a late duplicate of a prewrite would lock a committed key again.
 
-Needs concurrent writers of one key, and no fault.
+Requires concurrent writers of one key. No fault is needed.
 
-Probe: newer commits that were ignored.
+Probe: counts newer commits that were ignored.
 """
 
 from __future__ import annotations

@@ -1,14 +1,16 @@
-"""A follower keeps an entry whose term differs from the leader's, and accepts the append.
+"""A follower accepts an append but keeps its own entry when that conflicts with the leader's.
 
-Its log then differs from the leader's in a committed entry: the replica applies another value,
-and serves it once it leads.  Needs a leader that was cut off with entries of its own and rejoins:
-partitions during writes.  Kills alone seldom reveal the bug, and without faults it never shows.
+The two logs then differ in a committed entry. The follower applies the wrong value, and serves it
+if it later becomes the leader.
 
-It shows as a lost write or a stale read after the replica was elected, if
-``conflict-below-commit`` is off.  That assertion stops the replica as soon as the leader sends the
-conflicting entry.
+Requires a leader that is isolated with unreplicated entries and later rejoins, which happens with
+partitions during writes. Kills alone rarely reveal the bug, and it never occurs without faults.
 
-Probe: entries that were kept in spite of another term.
+The ``conflict-below-commit`` assertion stops the replica as soon as the leader sends the
+conflicting entry. If that assertion is disabled, the bug causes a lost write or a stale read after
+the replica is elected.
+
+Probe: counts conflicting entries that were kept.
 """
 
 from __future__ import annotations

@@ -1,14 +1,14 @@
-"""A write's region epoch is checked when it is proposed, and not again when it is applied.
+"""A write's region epoch is checked when the write is proposed, but not again when it is applied.
 
-The region may have been split in between.  The write then goes into what is left of the old
-region, while its key belongs to the new one: it was acknowledged, and nobody will read it.
+If the region splits in between, the write is applied to the old region even though its key now
+belongs to the new one. The write is acknowledged, but no read will ever return it.
 
-Two other checks would hide the bug, and are off as well: writes outside of the region are refused
-when they are applied, and nothing is proposed while a split is pending.
+Two other safeguards would hide the bug, so they are also disabled: rejecting keys outside the
+region at apply time, and delaying proposals while a split is pending.
 
-Needs a split, and writes behind it in the log.
+Requires a split that is followed by writes in the Raft log.
 
-Probe: writes that were applied to a region of another epoch.
+Probe: counts writes that were applied despite a stale epoch.
 """
 
 from __future__ import annotations

@@ -1,11 +1,12 @@
-"""A resolver takes a transaction without a primary lock for rolled back, and leaves no rollback record.
+"""A transaction with no lock on its primary key is rolled back without writing a rollback record.
 
-It then removes the lock of the secondary.  The prewrite of the primary was only late, and no
-record prevents it.  So the transaction commits, and a part of its writes is missing.
+The lock resolver then removes the lock on a secondary key. If the prewrite of the primary key was
+merely delayed, there is no record to reject it. The transaction commits with some of its writes
+missing.
 
-Needs a prewrite of the primary that arrives after the secondary's lock has expired.
+Requires a prewrite of the primary key that arrives after a secondary lock has expired.
 
-Probe: transactions that were taken for rolled back without a record.
+Probe: counts transactions that were rolled back without a rollback record.
 """
 
 from __future__ import annotations

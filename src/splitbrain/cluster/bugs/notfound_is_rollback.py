@@ -1,12 +1,12 @@
-"""A resolver takes a transaction for rolled back when its primary is not locked yet.
+"""The lock resolver treats a transaction as rolled back if its primary key is not locked yet.
 
-The prewrite of the primary is still on its way.  The secondary's lock is removed, then the
-primary is locked and committed: a part of the transaction is missing.
+The prewrite of the primary key may still be in flight. The resolver removes a secondary lock, and
+the primary key is then locked and committed, so part of the transaction is missing.
 
-Needs optimistic transactions over several regions or stores, whose keys are locked at different
-times.
+Requires optimistic transactions that span several regions or stores, so that their keys are locked
+at different times.
 
-Probe: missing primaries that the resolver did not wait for.
+Probe: counts missing primary locks that the resolver did not wait for.
 """
 
 from __future__ import annotations

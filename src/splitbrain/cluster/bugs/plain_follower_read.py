@@ -1,10 +1,10 @@
-"""A follower serves a linearizable read from its applied state, without asking the leader.
+"""A follower serves a linearizable read from its local state, without contacting the leader.
 
-It learns of a commit only with the leader's next message.  So even without faults a read right
-after a write may miss it.  A follower that is cut off serves its old state for as long as clients
-ask it.
+A follower only learns of a commit from the leader's next message, so a read immediately after a
+write can miss that write even without faults. An isolated follower serves stale data for as long as
+clients can reach it.
 
-Probe: reads that were served like this.
+Probe: counts reads that a follower served without contacting the leader.
 """
 
 from __future__ import annotations

@@ -1,11 +1,11 @@
-"""The leader takes n//2 followers for a majority; votes are counted correctly.
+"""The leader treats n//2 of n voters as a majority, although elections count votes correctly.
 
-So an entry commits on one replica too few, and a leader with one follower too few goes on leading
-and serving reads: two of five nodes are enough.  A partition into 2 and 3 nodes, with the old
-leader in the smaller part, gives two parts that both serve.  If the two nodes that hold an entry
-are killed, it is lost.  Without faults the bug has no effect.
+Entries commit with one replica too few, and a leader keeps leading and serving reads with one
+follower too few: two out of five nodes are enough. If the cluster is partitioned into groups of two
+and three nodes, with the old leader in the smaller group, both groups serve requests. If the two
+nodes that hold an entry are killed, the entry is lost. Without faults, the bug has no effect.
 
-Probe: commits of an index that no majority holds.
+Probe: counts commits of an index that is not replicated on a majority.
 """
 
 from __future__ import annotations

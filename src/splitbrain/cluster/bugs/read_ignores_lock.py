@@ -1,12 +1,12 @@
-"""A read ignores locks.
+"""Reads ignore locks.
 
-The transaction of a lock may commit below the reader's timestamp, and may have done so on other
-keys already.  So the reader sees a part of it.  If the reader then writes, it overwrites the part
-that it has missed, and no conflict is detected, because that part has the older timestamp.
+The transaction that holds a lock may commit below the reader's timestamp, and may already have
+committed other keys, so the reader sees only part of it. If the reader then writes, it overwrites
+the part that it missed. No conflict is detected, because the missed write has the older timestamp.
 
-Needs readers among writers, and no fault.
+Requires concurrent readers and writers. No fault is needed.
 
-Probe: locks that were ignored.
+Probe: counts locks that were ignored.
 """
 
 from __future__ import annotations

@@ -1,10 +1,10 @@
-"""A new leader serves ReadIndex before it has committed an entry of its own term.
+"""A new leader serves ReadIndex requests before it has committed an entry in its own term.
 
-Its commit index may be behind what its predecessor has acknowledged, so its reads may miss these
-writes.  That happens right after a failover by kill, partition or transfer, when readers try all
-nodes.  Slow disks and late commit messages make it more likely.
+The new leader's commit index may be behind the writes that its predecessor acknowledged, so reads
+can miss those writes. This happens right after a failover caused by a kill, a partition or a leader
+transfer, when readers try every node. Slow disks and delayed commit messages make it more likely.
 
-Probe: reads that began before the first commit of the term.
+Probe: counts reads that started before the first commit of the term.
 """
 
 from __future__ import annotations

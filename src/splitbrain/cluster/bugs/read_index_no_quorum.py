@@ -1,10 +1,10 @@
-"""A leader serves ReadIndex at its commit index without a heartbeat round.
+"""A leader serves ReadIndex requests at its commit index without a heartbeat round.
 
-The own-term rule still holds, and reads wait until the index is applied, so kills do not reveal
-the bug.  But no majority confirms that this node still leads: as for local-leader-read, isolate
-the leader but not its clients.
+The leader still waits for a commit in its own term, and reads still wait until the index is
+applied, so kills do not reveal the bug. However, no majority confirms that the node is still the
+leader. To reveal the bug, partition the leader from the other nodes but not from its clients.
 
-Probe: reads served without a confirmed round.
+Probe: counts reads that were served without a confirming heartbeat round.
 """
 
 from __future__ import annotations

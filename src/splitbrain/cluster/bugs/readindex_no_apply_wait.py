@@ -1,11 +1,11 @@
-"""A read that was confirmed at an index is served before that index is applied.
+"""A read is served before the index returned by ReadIndex has been applied.
 
-Everything acknowledged is below the commit index, but the state may lag behind it.  A leader of
-some time acknowledges a write only after it has applied it, so it shows no stale value.  A new
-leader has committed its first entry, but may not yet have applied what its predecessor
-acknowledged.  A follower that serves reads with the leader's permission may lag at any time.
+Every acknowledged write is at or below the commit index, but the state machine may lag behind that
+index. An established leader acknowledges a write only after applying it, so it never returns a
+stale value. A new leader, however, may have committed its first entry without having applied the
+writes that its predecessor acknowledged. A follower that serves follower reads may lag at any time.
 
-Probe: reads served below their index.
+Probe: counts reads that were served before their index was applied.
 """
 
 from __future__ import annotations

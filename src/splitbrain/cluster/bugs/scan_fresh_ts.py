@@ -1,11 +1,11 @@
-"""Each region's part of a scan is read at a timestamp of its own.
+"""A scan reads each region at a different timestamp.
 
-A commit between two parts is visible in the later part only: the scan sees a part of a
-transaction, and contradicts the reads before and after it.
+A transaction that commits during the scan is visible only in the regions that are read afterwards.
+The scan sees part of that transaction, and contradicts the reads before and after it.
 
-Needs scans over several regions among writers, and no fault.
+Requires scans across several regions, with concurrent writers. No fault is needed.
 
-Probe: parts read at another timestamp than the first.
+Probe: counts regions that were read at a later timestamp than the first region.
 """
 
 from __future__ import annotations

@@ -1,12 +1,12 @@
-"""The client commits the secondaries before the primary.
+"""The client commits the secondary keys before the primary key.
 
-A transaction that meets the primary's lock in between may raise its ``min_commit_ts``, or roll it
-back once the lock has expired.  So the first transaction is committed at two timestamps, or only
-in part.
+Another transaction that encounters the primary lock in the meantime may push its ``min_commit_ts``,
+or roll it back if it has expired. The first transaction is then committed at two different
+timestamps, or only partially.
 
-Needs two-phase commits with concurrent readers, and no fault.
+Requires two-phase commits with concurrent readers. No fault is needed.
 
-Probe: transactions that committed a secondary first.
+Probe: counts transactions that committed a secondary key first.
 """
 
 from __future__ import annotations

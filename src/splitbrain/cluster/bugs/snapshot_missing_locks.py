@@ -1,13 +1,13 @@
-"""Snapshots lack the lock column.
+"""Raft snapshots omit the lock column family.
 
-A peer that starts from a snapshot, after a restart or because it was behind, has none of the
-locks.  If it leads before these transactions are finished, a committed transaction loses a part
-of its writes, and other writers use keys that were locked.
+A peer that starts from a snapshot, after a restart or because it fell behind, has no locks. If it
+becomes the leader before the transactions that held them finish, a committed transaction loses some
+of its writes, and other writers can modify keys that should be locked.
 
-Needs locks that outlive a leader, and a leader that started from a snapshot: kills, and frequent
-snapshots.
+Requires locks that outlive a leader, and a new leader that started from a snapshot. Kills combined
+with frequent snapshots produce both.
 
-Probe: locks that were left out.
+Probe: counts locks that were omitted from snapshots.
 """
 
 from __future__ import annotations

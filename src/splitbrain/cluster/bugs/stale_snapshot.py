@@ -1,15 +1,15 @@
-"""A follower installs every snapshot that it receives, also one that is older than its own state.
+"""A follower installs every snapshot that it receives, even one that is older than its own state.
 
-A duplicated or delayed snapshot takes its log and state back.  Entries that it has acknowledged
-since may then be on a minority only; if the follower is elected next, they are lost.  If the
-leader stays, it sends a commit index beyond the follower's log, and ``commit-beyond-last`` stops
-the follower.
+A duplicated or delayed snapshot rolls back the follower's log and state. Entries that it has
+acknowledged since the snapshot may then remain on only a minority of nodes, and are lost if this
+follower is elected next. If the leader does not change, it sends a commit index beyond the end of
+the follower's log, and the ``commit-beyond-last`` assertion stops the follower.
 
-Needs snapshots, so followers that are far behind (kills, partitions with a short log), and a
-network that duplicates or delays them.  The check "the log already has it" is off as well, as it
-would hide the bug.
+Requires followers that fall far enough behind to need a snapshot (kills, or partitions with a short
+log), and a network that duplicates or delays messages. The check that skips a snapshot whose last
+entry is already in the log is also disabled, because it would hide the bug.
 
-Probe: older snapshots that were installed.
+Probe: counts outdated snapshots that were installed.
 """
 
 from __future__ import annotations

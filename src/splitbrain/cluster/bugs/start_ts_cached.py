@@ -1,11 +1,12 @@
-"""A client begins a transaction just above its last start timestamp if that is recent.
+"""The client derives a start timestamp from its last one instead of requesting a new timestamp.
 
-The transaction does not see what was acknowledged since then, and takes old values for current
-ones.
+It does so if the last timestamp is less than 0.2 s old. The transaction then misses writes that
+were acknowledged in the meantime, and reads stale values.
 
-Needs two transactions of one client within 0.2 s with another client's in between, and no fault.
+Requires two transactions from one client within 0.2 s, with another client's transaction in
+between. No fault is needed.
 
-Probe: transactions that began at an old timestamp.
+Probe: counts transactions that started at a cached timestamp.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ class CachedStart(CountedBug, TxnClient):
     _asked_ns = 0
 
     async def timestamp(self, *, reserve_below: int = 0) -> int:
-        """The last timestamp plus one, if it is recent."""
+        """Return the last timestamp plus one if it is recent, and a new timestamp otherwise."""
         now_ns = self.regions.pacer.monotonic_ns()
         if not self._last_ts or now_ns - self._asked_ns > _FRESH_NS:
             self._last_ts, self._asked_ns = (

@@ -1,12 +1,12 @@
-"""The client reports the time of the commit's answer as the commit timestamp.
+"""The client reports a commit timestamp that it obtained after the commit had finished.
 
-The stores are correct.  But a user who reads at the reported timestamp, or orders events by it,
-takes other transactions' writes for older than his own.
+The stores behave correctly. However, an application that reads at the reported timestamp, or orders
+events by it, wrongly concludes that other transactions' writes preceded its own.
 
-Needs commits of one request after another (in other modes the rest of the commit is still under
-way, and would really get the wrong timestamp), and no fault.
+Requires commits whose requests are sent sequentially. In other modes, part of the commit is still
+in flight and would actually use the wrong timestamp. No fault is needed.
 
-Probe: reported timestamps that are not the commit's.
+Probe: counts reported timestamps that differ from the real commit timestamp.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ class TellsLaterTs(CountedBug, Committer):
     )
 
     async def commit(self, budget: RetryBudget) -> None:
-        """Commit, and then take another timestamp."""
+        """Commit, and then replace the commit timestamp with a new one."""
         await super().commit(budget)
         if self.txn.sequential:
             self.txn.commit_ts = await self._take_commit_ts(self.regions.new_budget())

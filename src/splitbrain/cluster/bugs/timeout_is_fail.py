@@ -1,13 +1,13 @@
-"""The client reports a write without an answer as failed.
+"""The client reports a write as failed when it receives no response.
 
-"It timed out, so it did not happen" is the most common mistake of clients.  The request or its
-answer was only late or lost, so the write may have happened, or may still happen.  Then a failed
-write becomes visible.
+Assuming that a write did not happen because it timed out is the most common client bug. The request
+or its response may only be late or lost, so the write may have taken effect, or may still do so. A
+write that was reported as failed then becomes visible.
 
-Needs answers that arrive too late or never: delays longer than the timeout, a partition, a pause
-or a kill with writes in flight.  Without faults nothing times out.
+Requires late or lost responses: delays longer than the timeout, or a partition, pause or kill while
+writes are in flight. Without faults, no request times out.
 
-Probe: writes with an unknown outcome that were reported as failed.
+Probe: counts writes with an unknown outcome that were reported as failed.
 """
 
 from __future__ import annotations
@@ -30,4 +30,4 @@ class TimeoutIsFail(CountedBug, RawClient):
 
     def _raise_undetermined(self, outcome: Outcome) -> NoReturn:
         self._count()
-        raise Definite(outcome.code, "taken for a failure")
+        raise Definite(outcome.code, "unknown outcome treated as a failure")

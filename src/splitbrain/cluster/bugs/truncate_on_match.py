@@ -1,13 +1,16 @@
-"""A follower truncates its log after every append, also when all entries match.
+"""A follower truncates its log after every append, even when all entries match.
 
-The Raft paper truncates only at a conflict.  The difference shows when an append arrives late: it
-removes newer entries, which the follower has acknowledged already.  Needs reordered or duplicated
-messages, and a leader that is isolated right after the acknowledgement, before this follower
-knows of the commit.  Late commit messages make that more likely.
+Raft truncates the log only at a conflict. The difference matters when an append arrives late,
+because it then removes newer entries that the follower has already acknowledged.
 
-It shows as a lost write.  If the leader stays, ``commit-beyond-last`` stops the follower.
+Requires reordered or duplicated messages, and a leader that is isolated right after the
+acknowledgment, before the follower learns of the commit. Delayed commit messages make this more
+likely.
 
-Probe: matching or unmentioned entries that were removed.
+The result is a lost write. If the leader does not change, the ``commit-beyond-last`` assertion
+stops the follower instead.
+
+Probe: counts entries that were removed although they did not conflict.
 """
 
 from __future__ import annotations
@@ -29,17 +32,19 @@ from splitbrain.cluster.raft.types import Entry
 
 
 def _late_append(begin_s: float) -> Sequence[Step]:
-    """n3 alone makes the majority of the leader n1, and receives some appends late.
+    """Delay some appends to n3 while it is the only follower that the leader n1 can reach.
 
-    A message takes 45 ms, but for 30 ms those from n1 to n3 are delayed by 200 ms.  n3 refuses the
-    appends that overtake them, and after three message delays it has received everything by n1's
-    retries, and more.  After four n1 knows that, and acknowledges the writes.  Then the delayed appends
-    arrive, and the last of them truncates n3's log behind it.  After five delays n3 would know what is
-    committed; n1 is cut off before that, and n3 leads.
+    A message normally takes 45 ms. During a window of 30 ms, messages from n1 to n3 are delayed by
+    200 ms, and n3 rejects the appends that overtake them. Measured in normal message delays:
 
-    A heartbeat response would make n1 send everything again.  n1 sends a heartbeat each third of a
-    second after its election, which is five message delays after the transfer; the schedule avoids
-    them.
+    - After three, n3 has received all those entries, and newer ones, through n1's retries.
+    - After four, n1 has n3's response and acknowledges the writes. The delayed appends then arrive,
+      and the last of them truncates the newer entries from n3's log.
+    - After five, n3 would learn the commit index. n1 is isolated before that, and n3 is elected.
+
+    A heartbeat response would make n1 resend everything, so the schedule avoids heartbeats. n1
+    sends one every third of a second after its election, which happens five message delays after
+    the leader transfer.
     """
     t, tag = begin_s, f"{begin_s:g}"
     late = t + 0.93

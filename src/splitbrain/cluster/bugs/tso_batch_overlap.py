@@ -1,11 +1,11 @@
-"""The timestamp oracle reserves n - 1 timestamps for a batch of n.
+"""The timestamp oracle reserves only n - 1 timestamps for a batch of n.
 
-The next batch begins with the last timestamp of this one, so two transactions get the same
-timestamp.
+The next batch starts with the last timestamp of the previous one, so two transactions receive the
+same timestamp.
 
-Needs batches of more than one, and another request within the same millisecond.
+Requires a batch of more than one timestamp, followed by another request in the same millisecond.
 
-Probe: batches that reserved too few.
+Probe: counts batches that reserved too few timestamps.
 """
 
 from __future__ import annotations

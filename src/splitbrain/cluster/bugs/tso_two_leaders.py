@@ -1,14 +1,15 @@
-"""A PD member allocates timestamps until it learns that it was deposed, and asks no majority.
+"""The placement driver's leader allocates timestamps without confirming its leadership.
 
-While it is cut off, the others elect another leader, which starts above its bound.  A client that
-gets a timestamp there and then one here goes back in time.  No two timestamps are equal, and the
-fault ends by itself: a leader that hears no majority steps down, and cannot store another bound.
+While the leader is isolated, the other members elect a new leader, which starts above the old
+leader's upper bound. A client that gets a timestamp from the new leader and then from the old one
+sees time go backward. No timestamp is allocated twice, and the problem ends by itself: a leader
+that cannot reach a majority cannot save a new bound, and steps down.
 
-Needs a PD leader that is cut off from the other members, and clients that reach both.  In
-simulation a pause does not reveal the bug: a member that resumes hears of its successor before
-later requests arrive.
+Requires a PD leader that is partitioned from the other members, and clients that can reach both
+sides. In simulation, a pause does not reveal the bug, because a resumed member learns of its
+successor before any later request arrives.
 
-Probe: batches allocated without a majority.
+Probe: counts batches that were allocated without confirmation from a majority.
 """
 
 from __future__ import annotations

@@ -1,12 +1,13 @@
-"""The timestamp oracle allocates timestamps before their upper bound is stored.
+"""The timestamp oracle allocates timestamps without first saving their upper bound.
 
-So the next leader finds no bound above its own clock.  If that clock is behind by more than the
-time of the failover, it allocates timestamps for the second time.  That gives a snapshot in the
-past or, if two are equal, a transaction that takes another one's record for its own.
+The next leader finds no saved bound, and starts from its own clock. If that clock is behind by more
+than the failover took, it allocates the same range of timestamps again. A transaction then reads a
+snapshot from the past or, if two timestamps are equal, mistakes another transaction's record for
+its own.
 
-Needs a failover of PD, and clocks that differ by seconds.
+Requires a failover of the placement driver, and clocks that differ by several seconds.
 
-Probe: bounds that were used and not stored.
+Probe: counts upper bounds that were used without being saved.
 """
 
 from __future__ import annotations

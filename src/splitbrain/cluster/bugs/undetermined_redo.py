@@ -1,11 +1,11 @@
-"""The client runs a transaction with an unknown outcome again, as a new one.
+"""The client reruns a transaction whose outcome is unknown, as a new transaction.
 
-If the first run was committed, its writes happen twice.  The total of a bank never shows that; an
-append does.
+If the first attempt committed, its writes are applied twice. The bank workload cannot detect this,
+because the total stays correct, but the append workload can.
 
-Needs commits whose answer never arrives: a partition, a pause or a kill.
+Requires commits whose response is lost because of a partition, a pause or a kill.
 
-Probe: transactions with an unknown outcome that were run again.
+Probe: counts transactions with an unknown outcome that were rerun.
 """
 
 from __future__ import annotations

@@ -1,15 +1,17 @@
-"""A node grants its vote before the vote is synced to disk.
+"""A node grants its vote before it has synced the vote to disk.
 
-The grant is sent at once, and the write of (term, vote) is not synced until the next entry is.
-If the voter loses power before that, it forgets its vote and votes again in the same term.  Then
-two leaders of one term put different entries at the same index.
+The node responds immediately, and the term and vote are not synced until the next entry is. If the
+node loses power before then, it forgets its vote and can vote again in the same term. Two leaders
+of that term then write different entries at the same index.
 
-It shows as lost writes or stale reads, or as ``conflict-below-commit`` on a follower that had
-applied the other entry.  The directed schedule: C connects A and B; C votes for A, and loses
-power before its next sync; then A is isolated, and C votes for B in the same term.  A kill does
-not reveal the bug (written bytes survive), nor does a partition alone.
+The result is a lost write, a stale read, or a failed ``conflict-below-commit`` assertion on a
+follower that has applied the other entry.
 
-Probe: votes granted before they were durable.
+In the directed schedule, nodes A and B can reach only C. C votes for A and loses power before its
+next sync. A is then isolated, and C votes for B in the same term. A kill does not reveal the bug,
+because written bytes survive it. A partition alone does not reveal it either.
+
+Probe: counts votes that were granted before they were durable.
 """
 
 from __future__ import annotations
@@ -30,12 +32,14 @@ from splitbrain.cluster.raft.types import Message, MessageKind
 
 
 def _twice_in_one_term(begin_s: float) -> Sequence[Step]:
-    """n3, between n1 and n2, votes for n1, loses power, and votes for n2 in the same term.
+    """n3 bridges n1 and n2. It votes for n1, loses power, and votes for n2 in the same term.
 
-    Its messages to n1 are slow, so its first vote is still under way meanwhile.  Once that has
-    arrived, there are two leaders of one term, and n3 follows both.  n1 leads first, and is cut off
-    from n3 before it is restarted, so that n3's log is behind both others.  These are equal, so
-    both leaders put their first entries at the same indexes, and n3 cannot tell them apart.
+    Messages from n3 to n1 are slow, so the first vote is still in flight when n3 casts the second.
+    Once it arrives, the term has two leaders, and n3 follows both.
+
+    n1 is the initial leader. It is partitioned from n3 before it is restarted, so n3's log is
+    behind the other two. The logs of n1 and n2 are equal, so both leaders write their first entries
+    at the same indexes, and n3 cannot distinguish them.
     """
     t, tag = begin_s, f"{begin_s:g}"
     return (
@@ -45,7 +49,7 @@ def _twice_in_one_term(begin_s: float) -> Sequence[Step]:
         cut(t + 0.7, f"split-{tag}", "n1-n2"),
         heal(t + 1.1, f"apart-{tag}"),
         at(t + 1.4, "start-delay", f"slow-{tag}", links=[["n3", "n1"]], delay_ms=600.0),
-        campaign(t + 2.2, "n1"),  # n3 votes at t + 2.8, n1 knows it at t + 3.4
+        campaign(t + 2.2, "n1"),  # n3 votes at t + 2.8, and the vote reaches n1 at t + 3.4
         at(t + 2.9, "start-power", f"power-{tag}", "n3"),
         at(t + 3.0, "stop-power", f"power-{tag}", "n3"),
         campaign(t + 3.1, "n2"),

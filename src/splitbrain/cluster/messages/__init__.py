@@ -1,29 +1,30 @@
-"""Everything that nodes of minitikv and their clients say to each other.
+"""The messages that minitikv nodes and clients exchange.
 
-The meaning is TiKV's (kvproto: ``kvrpcpb``, ``errorpb``, ``metapb``), the words are our own frozen
-structs: the simulator passes them as they are, ``cluster/rpc`` translates them to protobuf, and
-``encode``/``decode`` make bytes of them (MessagePack arrays) for links between stores.
+The semantics follow TiKV's kvproto (``kvrpcpb``, ``errorpb``, ``metapb``), but the messages are
+frozen structs. The simulator passes them unchanged, and ``cluster/rpc`` translates them to
+protobuf. For links between stores, ``encode`` and ``decode`` serialize them as MessagePack arrays.
 
-    request                 answer                  sent by
+    request                 response                sent by
     RawGet                  RawGetReply             client
     RawPut                  RawPutReply             client
     RawDelete               RawDeleteReply          client
     RawCas                  RawCasReply             client
     RawScan                 RawScanReply            client
-    RawBatch..., RawDeleteRange, each with its reply   client
-    those of ``txn``        see there               client
-    those of ``pd``         see there               client, store: to the placement driver
-    PdRaftBatch             none                    member to member of the placement driver
+    RawBatch...             RawBatch...Reply        client
+    RawDeleteRange          RawDeleteRangeReply     client
+    see module ``txn``                              client
+    see module ``pd``                               client or store, to the placement driver (PD)
+    PdRaftBatch             none                    PD member to PD member
     RaftBatch               none                    store to store
-    ReadAsk                 ReadGrant               store to store: a replica's read
-    Echo                    EchoReply               store to store: is the link there and back?
-    Probe                   none                    store to store: did it arrive? (one way)
+    ReadAsk                 ReadGrant               store to store, for a follower read
+    Echo                    EchoReply               store to store, to test both directions
+    Probe                   none                    store to store, to test one direction
 
-Requests carry no number: an answer goes to the ``sender`` with which the request came, and whoever
-carries the message (rpc, simulator) gives each request a sender of its own.
+Requests carry no id. A response goes to the ``sender`` that accompanied the request, and the
+transport (rpc or the simulator) gives each request a unique sender.
 
-Every answer to a raw client has ``error``, to a transactional one ``region_error``: None, or one of
-:data:`RegionError`.
+Raw responses have an ``error`` field, and transactional responses have a ``region_error`` field.
+Each is either None or a :data:`RegionError`.
 
     >>> decode(encode(RawPut(key=b"k", value=b"v"))) == RawPut(key=b"k", value=b"v")
     True
@@ -120,9 +121,9 @@ from splitbrain.cluster.messages.txn import (
 from splitbrain.cluster.raft.types import Message as RaftMessage
 
 Request: TypeAlias = RawRequest
-"""What a client asks."""
+"""A basic request from a raw client."""
 Answer: TypeAlias = RawAnswer
-"""What it gets."""
+"""The response to a :data:`Request`."""
 Message: TypeAlias = (
     Request
     | Answer
@@ -148,7 +149,7 @@ Message: TypeAlias = (
     | EchoReply
     | Probe
 )
-"""All that travels."""
+"""Any message that can be sent over the network."""
 
 _KINDS = {kind.__name__: kind for kind in get_args(Message)}
 REPLY: Mapping[type[Any], type[Any]] = {
@@ -160,7 +161,7 @@ REPLY: Mapping[type[Any], type[Any]] = {
     GetPrevRegion: GetRegionReply,
     GetRegionById: GetRegionReply,
 }
-"""Which answer a request has: by its name, but for two."""
+"""The response type of each request type. With two exceptions, it is derived from the name."""
 
 _encoder = msgspec.msgpack.Encoder()
 _decoder: msgspec.msgpack.Decoder[Any] = msgspec.msgpack.Decoder(Message)
@@ -171,6 +172,6 @@ def encode(message: Message) -> bytes:
 
 
 def decode(data: bytes) -> Message:
-    """The message of ``encode``'s bytes; ``msgspec.ValidationError`` if they are not one."""
+    """Decode the output of ``encode``. Raise ``msgspec.ValidationError`` for other data."""
     message: Message = _decoder.decode(data)
     return message

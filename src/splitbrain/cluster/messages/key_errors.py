@@ -1,6 +1,6 @@
-"""Why a transaction could not do something to a key: TiKV's key errors (``kvrpcpb.KeyError``).
+"""TiKV's key errors (``kvrpcpb.KeyError``): why a transaction's operation on a key failed.
 
-All are decided before or instead of the write that was asked for: each is a true no.
+All of them are definite failures: the requested write has not taken effect and never will.
 """
 
 from __future__ import annotations
@@ -12,18 +12,18 @@ import msgspec
 
 
 class LockKind(enum.IntEnum):
-    """What a lock will become; the numbers are kvrpcpb.Op's."""
+    """The operation that a lock represents. The values match kvrpcpb.Op."""
 
     PUT = 0
     DELETE = 1
     LOCK = 2
-    """Nothing is written, but the key is guarded as if it were."""
+    """Writes no value, but protects the key from conflicts like a write."""
     PESSIMISTIC = 5
     """Held by a pessimistic transaction that has not prewritten the key yet."""
 
 
 class ConflictReason(enum.IntEnum):
-    """Why there is a WriteConflict; the numbers are kvrpcpb.WriteConflict.Reason's."""
+    """The cause of a WriteConflict. The values match kvrpcpb.WriteConflict.Reason."""
 
     UNKNOWN = 0
     OPTIMISTIC = 1
@@ -37,14 +37,14 @@ class LockInfo(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A lock, as reported to clients.
 
     Attributes:
-        key: the locked key, as the user knows it.
-        primary: the key that decides over the transaction.
-        ttl_ms: how long after start_ts (physical part) it must be respected.
-        for_update_ts: not 0 in a pessimistic transaction.
-        txn_size: how many keys the transaction has, about.
-        min_commit_ts: the commit timestamp is at least this; 0: it must not be pushed.
-        use_async_commit: the transaction is committed once all its keys are prewritten.
-        secondaries: with use_async_commit, on the primary's lock: the other keys.
+        key: the locked user key.
+        primary: the primary key, whose state determines the outcome of the transaction.
+        ttl_ms: how long the lock is valid, counted from the physical part of start_ts.
+        for_update_ts: nonzero in a pessimistic transaction.
+        txn_size: the approximate number of keys in the transaction.
+        min_commit_ts: the lowest allowed commit timestamp. If it is 0, readers must not push it.
+        use_async_commit: whether the transaction is committed once all its keys are prewritten.
+        secondaries: the transaction's other keys. Set only on the primary lock of an async commit.
     """
 
     key: bytes
@@ -77,7 +77,7 @@ class WriteConflict(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=F
 
 
 class AlreadyExist(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """An insert found the key."""
+    """An insert failed because the key already exists."""
 
     key: bytes
 
@@ -109,20 +109,20 @@ class CommitTsExpired(msgspec.Struct, frozen=True, tag=True, array_like=True, gc
 
 
 class TxnNotFound(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """Neither a lock nor a record of the transaction is at its primary."""
+    """The primary key has neither a lock nor a commit or rollback record for the transaction."""
 
     start_ts: int
     primary: bytes
 
 
 class TxnLockNotFound(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """A commit found no lock: the transaction was rolled back."""
+    """A commit found no lock, because the transaction was rolled back."""
 
     key: bytes
 
 
 class PrimaryMismatch(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """The key asked as primary is not the primary of its lock."""
+    """The request names this key as the primary, but its lock has a different primary."""
 
     lock: LockInfo
 
@@ -137,7 +137,7 @@ class AssertionFailed(msgspec.Struct, frozen=True, tag=True, array_like=True, gc
 
 
 class Abort(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """Refused, and no retry will help; ``reason`` is the text."""
+    """The request was rejected for the given ``reason``, and must not be retried."""
 
     reason: str
 

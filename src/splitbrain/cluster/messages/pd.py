@@ -1,22 +1,23 @@
-"""What the placement driver is asked, and what it answers (pdpb).
+"""Requests to the placement driver (PD) and their responses (pdpb).
 
-The meaning is TiKV's; what is ours alone says so.  Every request has ``cluster_id`` (0: not said, not
-checked), every answer ``error``: None, or one of :data:`PdError`, and then nothing else in it counts.
+The semantics follow TiKV, and extensions are marked as such. Every request has a ``cluster_id``,
+which is not checked if it is 0. Every response has an ``error``, which is None or a
+:data:`PdError`. If it is set, the other fields are meaningless.
 
-    request                 answered by   sent by
+    request                 handled by    sent by
     GetMembers              any member    client, store
-    Tso                     leader, after a majority has confirmed that it still leads
+    Tso                     leader, after a majority has confirmed its leadership
     GetRegion, GetPrevRegion, GetRegionById, ScanRegions, BatchScanRegions, GetStore, GetAllStores,
     GetGcSafePoint, GetGcState, GetClusterInfo, WatchTopology
                             leader        client
     AllocId, AskSplit, Bootstrap, PutStore, SetStoreState, UpdateGcSafePoint,
     UpdateServiceGcSafePoint
-                            leader, once replicated
+                            leader, after the change has been replicated
     StoreHeartbeat, RegionHeartbeat, ReportSplit
                             leader        store
-    PdRaftBatch             nobody        member to member
+    PdRaftBatch             any member    another member (there is no response)
 
-``pd_types`` has the regions, stores, timestamps and errors that these messages contain.
+``pd_types`` defines the regions, stores, timestamps and errors that these messages contain.
 """
 
 from __future__ import annotations
@@ -41,14 +42,15 @@ from splitbrain.cluster.messages.pd_types import (
 from splitbrain.cluster.messages.region import Epoch, Peer, Region
 from splitbrain.cluster.raft.types import Message as RaftMessage
 
-# -- heartbeats and requests of stores ---------------------------------------------------------
+# -- heartbeats and requests from stores -------------------------------------------------------
 
 
 class Bootstrap(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """The first region and the store that makes it; of several such only one is accepted.
+    """Register the first region and the store that creates it. Only the first such request succeeds.
 
-    ``others`` are the stores of its other peers, which may not have spoken yet.  (Ours: TiKV's first
-    region has one peer.)  A client that is told of a peer must be able to learn of its store.
+    ``others`` lists the stores of the region's other peers, which may not have registered yet. A
+    client that learns of a peer must be able to look up its store. This field is an extension: in
+    TiKV, the first region has a single peer.
     """
 
     store: StoreMeta
@@ -58,26 +60,26 @@ class Bootstrap(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False
 
 
 class BootstrapReply(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """Done, unless ``error``."""
+    """The response to Bootstrap."""
 
     error: PdError | None = None
 
 
 class PutStore(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """A store has started: its address and labels.  Its state is PD's to say and is kept."""
+    """Register a store's address and labels when it starts. PD keeps the state that it has recorded."""
 
     store: StoreMeta
     cluster_id: int = 0
 
 
 class PutStoreReply(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """Done, unless ``error``."""
+    """The response to PutStore."""
 
     error: PdError | None = None
 
 
 class StoreHeartbeat(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """A store lives."""
+    """A store's periodic report of its liveness and load."""
 
     store_id: int
     stats: StoreStats = StoreStats()
@@ -85,26 +87,26 @@ class StoreHeartbeat(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=
 
 
 class StoreHeartbeatReply(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """Heard, unless ``error``."""
+    """The response to StoreHeartbeat."""
 
     term: int = 0
-    """Another than last time: PD has a new leader, who has heard of no region yet.  Send the
-    heartbeats of all regions that this store leads, at once.
+    """The PD leader's term. A change means that the new leader has no region reports yet, so the
+    store must immediately send heartbeats for all regions that it leads.
     """
     error: PdError | None = None
 
 
 class RegionHeartbeat(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """A region's leader tells of it: periodically, and at once when something has changed.
+    """A region leader's report, sent periodically and immediately after any change.
 
     Attributes:
-        region: as applied.
-        leader: the peer that speaks.
-        term: its Raft term.
-        down: peers not heard for long.
-        pending: peers that are behind what the leader's log still holds.
-        size_bytes: approximately.
-        keys: approximately.
+        region: the region, as of the last applied entry.
+        leader: the sending peer.
+        term: the leader's Raft term.
+        down: peers that have not responded for a long time.
+        pending: peers that need entries which the leader has already compacted.
+        size_bytes: the approximate size of the region.
+        keys: the approximate number of keys in the region.
     """
 
     region: Region
@@ -118,7 +120,7 @@ class RegionHeartbeat(msgspec.Struct, frozen=True, tag=True, array_like=True, gc
 
 
 class RegionHeartbeatReply(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """What to do next, or nothing (None); only while the region's epoch is still ``epoch``."""
+    """The next operator step, if any. It is valid only while the region's epoch equals ``epoch``."""
 
     region_id: int = 0
     epoch: Epoch = NO_EPOCH
@@ -127,7 +129,7 @@ class RegionHeartbeatReply(msgspec.Struct, frozen=True, tag=True, array_like=Tru
 
 
 class AskSplit(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """Ids for ``count`` new regions to be split off ``region``."""
+    """Allocate ids for ``count`` new regions that will be split from ``region``."""
 
     region: Region
     count: int = 1
@@ -142,14 +144,14 @@ class AskSplitReply(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=F
 
 
 class ReportSplit(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """A split was applied: all its parts, from left to right.  A hint: heartbeats follow."""
+    """Report the regions that a split produced, in key order. This is a hint; heartbeats follow."""
 
     regions: tuple[Region, ...]
     cluster_id: int = 0
 
 
 class ReportSplitReply(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """Heard, unless ``error``."""
+    """The response to ReportSplit."""
 
     error: PdError | None = None
 
@@ -171,27 +173,27 @@ PdStoreAnswer: TypeAlias = (
 
 
 class GetGcSafePoint(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """Below which timestamp may old versions be collected?"""
+    """Get the timestamp below which old versions may be garbage collected."""
 
     cluster_id: int = 0
 
 
 class GetGcSafePointReply(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """0: none yet."""
+    """The GC safe point, or 0 if none has been set."""
 
     safe_point: int = 0
     error: PdError | None = None
 
 
 class UpdateGcSafePoint(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """Move the safe point forward; it stops at the lowest of the services' own."""
+    """Advance the GC safe point, but not past the lowest service safe point."""
 
     safe_point: int
     cluster_id: int = 0
 
 
 class UpdateGcSafePointReply(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """Where it is now: it never goes back, and may be below what was wanted."""
+    """The resulting safe point. It never decreases, and may be lower than requested."""
 
     safe_point: int = 0
     error: PdError | None = None
@@ -200,7 +202,10 @@ class UpdateGcSafePointReply(msgspec.Struct, frozen=True, tag=True, array_like=T
 class UpdateServiceGcSafePoint(
     msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False
 ):
-    """Keep everything from ``safe_point`` on for ``ttl_s`` seconds; not positive: no longer."""
+    """Retain all versions from ``safe_point`` on for ``ttl_s`` seconds.
+
+    If ``ttl_s`` is not positive, the service's safe point is removed.
+    """
 
     service_id: str
     ttl_s: int
@@ -211,7 +216,11 @@ class UpdateServiceGcSafePoint(
 class UpdateServiceGcSafePointReply(
     msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False
 ):
-    """The lowest of all; above the wanted one: refused, as what was to be kept may be gone."""
+    """The lowest safe point of all services.
+
+    If it is above the requested safe point, the request was rejected, because the versions to be
+    retained may already have been collected.
+    """
 
     service_id: str = ""
     ttl_s: int = 0
@@ -220,13 +229,16 @@ class UpdateServiceGcSafePointReply(
 
 
 class GetGcState(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """The safe points, and the services that hold them back."""
+    """Get the safe points, and the services that hold them back."""
 
     cluster_id: int = 0
 
 
 class GetGcStateReply(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """``txn_safe_point``: no snapshot below it may be begun; here equal to ``gc_safe_point``."""
+    """The GC state. No snapshot may start below ``txn_safe_point``.
+
+    In minitikv, ``txn_safe_point`` always equals ``gc_safe_point``.
+    """
 
     txn_safe_point: int = 0
     gc_safe_point: int = 0
@@ -249,7 +261,7 @@ PdGcAnswer: TypeAlias = (
 
 
 class PdRaftBatch(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """Messages of one member's Raft core to another's, in the order of their making."""
+    """Raft messages from one PD member to another, in the order in which they were created."""
 
     messages: tuple[RaftMessage, ...]
 
@@ -258,13 +270,13 @@ class PdRaftBatch(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=Fal
 
 
 class GetMembers(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """The members of PD.  Every member answers."""
+    """List the PD members. Any member can serve this request."""
 
     cluster_id: int = 0
 
 
 class GetMembersReply(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """All members; ``leader`` is empty while the asked one knows of none that is ready."""
+    """All PD members. ``leader`` is empty if the responding member knows of no ready leader."""
 
     members: tuple[PdMember, ...] = ()
     leader: str = ""
@@ -273,23 +285,23 @@ class GetMembersReply(msgspec.Struct, frozen=True, tag=True, array_like=True, gc
 
 
 class GetClusterInfo(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """Which service gives timestamps?  In minitikv always PD itself."""
+    """Find out which service allocates timestamps. In minitikv, it is always PD itself."""
 
     cluster_id: int = 0
 
 
 class GetClusterInfoReply(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """``bootstrapped`` is ours: is there a first region?"""
+    """The response to GetClusterInfo. The extension ``bootstrapped`` is true once a region exists."""
 
     bootstrapped: bool = False
     error: PdError | None = None
 
 
 class Tso(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """``count`` timestamps: larger than any that anybody had been given when this was sent.
+    """Allocate ``count`` timestamps, all greater than any allocated before this request was sent.
 
-    The answer repeats ``number``, for clients with several open requests.  Between stores and PD alone:
-    TiKV's protocol has it not, its answers come in order.
+    The response echoes ``number``, so that a client can have several requests in flight. Only
+    stores use it. TiKV's protocol has no such field, because its responses arrive in order.
     """
 
     count: int = 1
@@ -298,7 +310,7 @@ class Tso(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
 
 
 class TsoReply(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """The LAST of the batch; the others have a ``logical`` smaller by 1, 2 .. ``count - 1``."""
+    """The last timestamp of the batch. The other ``count - 1`` have the preceding logical values."""
 
     physical: int = 0
     logical: int = 0
@@ -315,7 +327,7 @@ class AllocId(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
 
 
 class AllocIdReply(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """The LAST of ``count`` consecutive ids."""
+    """The last of ``count`` consecutive ids."""
 
     id: int = 0
     count: int = 0
@@ -326,35 +338,35 @@ class AllocIdReply(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=Fa
 
 
 class GetRegion(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """The region that holds a key, as it is stored (encoded in transactional mode)."""
+    """Get the region that contains a key. In transactional mode, the key must be encoded."""
 
     key: bytes
     cluster_id: int = 0
 
 
 class GetPrevRegion(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """The region just before the one that holds the key."""
+    """Get the region that precedes the one containing the key."""
 
     key: bytes
     cluster_id: int = 0
 
 
 class GetRegionById(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """The region of an id."""
+    """Get a region by its id."""
 
     region_id: int
     cluster_id: int = 0
 
 
 class GetRegionReply(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """The answer to all three; ``region`` is None only with an error."""
+    """The response to GetRegion, GetPrevRegion and GetRegionById. ``region`` is None on error."""
 
     region: PdRegion | None = None
     error: PdError | None = None
 
 
 class ScanRegions(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """Up to ``limit`` (0: all) regions that touch [start, end), in the order of their keys."""
+    """List up to ``limit`` regions (0: no limit) that overlap [start, end), in key order."""
 
     start: bytes = b""
     end: bytes = b""
@@ -363,14 +375,14 @@ class ScanRegions(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=Fal
 
 
 class ScanRegionsReply(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """Those that are known; there may be holes between them."""
+    """The matching regions that PD has a record of. There may be gaps between them."""
 
     regions: tuple[PdRegion, ...] = ()
     error: PdError | None = None
 
 
 class BatchScanRegions(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """ScanRegions of several ranges in ascending order; ``whole``: rather none than a hole."""
+    """Scan the regions of several ascending ranges. With ``whole``, a gap is an error."""
 
     ranges: tuple[tuple[bytes, bytes], ...] = ()
     limit: int = 0
@@ -379,7 +391,7 @@ class BatchScanRegions(msgspec.Struct, frozen=True, tag=True, array_like=True, g
 
 
 class BatchScanRegionsReply(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """Each region once, whichever ranges it touches."""
+    """The matching regions. Each appears once, even if it overlaps several ranges."""
 
     regions: tuple[PdRegion, ...] = ()
     error: PdError | None = None
@@ -393,16 +405,17 @@ class ScatterRegion(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=F
 
 
 class ScatterRegionReply(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """How many regions there is anything to do for; it happens with their heartbeats."""
+    """The number of regions that will be moved. The moves are driven by region heartbeats."""
 
     started: int = 0
     error: PdError | None = None
 
 
 class WatchTopology(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """Wait for changes after (term, revision); not in TiKV's protocol.
+    """Wait for topology changes after (term, revision). This is an extension to TiKV's protocol.
 
-    Begin with zeros, go on with the answer's.  Answered after ``wait_s`` at the latest.
+    Pass zeros in the first request, and the values from the last response afterwards. PD responds
+    within ``wait_s``.
     """
 
     term: int = 0
@@ -412,10 +425,10 @@ class WatchTopology(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=F
 
 
 class WatchTopologyReply(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """The changes up to (term, revision), each thing once and as it is now.
+    """The current state of every region and store that has changed, up to (term, revision).
 
-    ``whole``: this is everything that there is, and what is not in it is no more; else ``removed``
-    names the regions that are gone.
+    If ``whole`` is set, the response is the complete topology, and anything that it omits no longer
+    exists. Otherwise, ``removed`` lists the regions that no longer exist.
     """
 
     term: int = 0
@@ -431,14 +444,14 @@ class WatchTopologyReply(msgspec.Struct, frozen=True, tag=True, array_like=True,
 
 
 class GetStore(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """One store."""
+    """Get a store by its id."""
 
     store_id: int
     cluster_id: int = 0
 
 
 class GetStoreReply(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """The store, and its last statistics; ``store`` is None only with an error."""
+    """The store and its latest statistics. ``store`` is None on error."""
 
     store: StoreMeta | None = None
     stats: StoreStats = StoreStats()
@@ -446,21 +459,21 @@ class GetStoreReply(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=F
 
 
 class GetAllStores(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """Every store."""
+    """List all stores."""
 
     exclude_tombstone: bool = False
     cluster_id: int = 0
 
 
 class GetAllStoresReply(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """In the order of their ids."""
+    """The stores, ordered by id."""
 
     stores: tuple[StoreMeta, ...] = ()
     error: PdError | None = None
 
 
 class SetStoreState(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """Begin to empty a store (OFFLINE), or take it back (UP); TOMBSTONE is PD's own to say."""
+    """Start draining a store (OFFLINE), or cancel that (UP). Only PD itself sets TOMBSTONE."""
 
     store_id: int
     state: StoreState
@@ -468,7 +481,7 @@ class SetStoreState(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=F
 
 
 class SetStoreStateReply(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """Done, unless ``error``."""
+    """The response to SetStoreState."""
 
     error: PdError | None = None
 

@@ -1,11 +1,11 @@
-"""The values in the placement driver's messages: timestamps, stores, regions, steps and errors.
+"""The values in placement driver (PD) messages: timestamps, stores, regions, steps and errors.
 
 A timestamp is physical milliseconds << 18 | logical.
 
     >>> compose_ts(5, 7), split_ts(compose_ts(5, 7))
     (1310727, (5, 7))
 
-After any error but :class:`PdUndetermined`, nothing was changed.
+Every error except :class:`PdUndetermined` guarantees that nothing was changed.
 """
 
 from __future__ import annotations
@@ -25,34 +25,34 @@ MAX_LOGICAL = (1 << LOGICAL_BITS) - 1
 
 
 def compose_ts(physical_ms: int, logical: int) -> int:
-    """The timestamp as one number."""
+    """Combine a physical and a logical part into a timestamp."""
     return physical_ms << LOGICAL_BITS | logical
 
 
 def split_ts(ts: int) -> tuple[int, int]:
-    """(physical milliseconds, logical) of a timestamp."""
+    """Split a timestamp into (physical milliseconds, logical)."""
     return ts >> LOGICAL_BITS, ts & MAX_LOGICAL
 
 
 class StoreState(enum.IntEnum):
-    """What PD wants of a store; the numbers are metapb.StoreState's."""
+    """The lifecycle state that PD assigns to a store. The values match metapb.StoreState."""
 
     UP = 0
     OFFLINE = 1
-    """Being emptied; may go back up until then."""
+    """Being drained. The store can return to UP until it is empty."""
     TOMBSTONE = 2
     """Empty and removed."""
 
 
 class StoreMeta(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A store as PD knows it.
+    """PD's record of a store.
 
     Attributes:
-        id: never used again.
-        node: its logical name in our clusters; empty for one of another system.
-        address: host:port for clients of another kind; the wire fills it in where it is empty.
-        labels: where it stands, as (key, value), such as ("dc", "dc1").
-        version: of its program.
+        id: a unique id, which is never reused.
+        node: the store's node name in a minitikv cluster. Empty for a store of another system.
+        address: host:port, for third-party clients. The rpc layer fills it in if it is empty.
+        labels: the store's location, as (key, value) pairs such as ("dc", "dc1").
+        version: the store's software version.
     """
 
     id: int
@@ -67,7 +67,7 @@ class StoreMeta(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class StoreStats(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The load of a store, sent with each heartbeat; sizes in bytes, 0: unknown."""
+    """A store's load, sent with each heartbeat. Sizes are in bytes, and 0 means unknown."""
 
     capacity: int = 0
     available: int = 0
@@ -77,24 +77,24 @@ class StoreStats(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class DownPeer(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A peer that has not answered its region's leader for ``down_s``."""
+    """A peer that has not responded to its region's leader for ``down_s`` seconds."""
 
     peer: Peer
     down_s: float = 0.0
 
 
 class PdRegion(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A region and its leader; None if PD does not know one."""
+    """A region and its leader. ``leader`` is None if PD has no record of one."""
 
     region: Region
     leader: Peer | None = None
     pending: tuple[Peer, ...] = ()
-    """Peers whose log is too far behind to be served from the leader's log."""
+    """Peers that are too far behind to catch up from the leader's log."""
     down: tuple[DownPeer, ...] = ()
 
 
 class PdMember(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """One member of PD; ``address``, host:port, where an answer over the wire told it."""
+    """A PD member. ``address`` (host:port) is set only in responses received over the network."""
 
     name: str
     id: int
@@ -102,7 +102,7 @@ class PdMember(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class GcBarrier(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A service that forbids garbage collection beyond ``safe_point``; ``ttl_s`` is left of it."""
+    """A service that blocks garbage collection beyond ``safe_point`` for another ``ttl_s`` seconds."""
 
     service_id: str
     safe_point: int
@@ -110,84 +110,85 @@ class GcBarrier(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class SplitIds(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Ids for one new region: its own, and one per peer in the order of the parent's peers."""
+    """The ids of a new region and its peers. The peers are in the same order as the parent's."""
 
     region_id: int
     peer_ids: tuple[int, ...]
 
 
 class PeerChangeKind(enum.IntEnum):
-    """One change of the peers; the numbers are eraftpb.ConfChangeType's."""
+    """The kind of a membership change. The values match eraftpb.ConfChangeType."""
 
     ADD_VOTER = 0
-    """A new voter, or a learner's promotion."""
+    """Add a voter, or promote a learner."""
     REMOVE = 1
     ADD_LEARNER = 2
-    """A new learner, or a voter's demotion (in a joint change only)."""
+    """Add a learner or, in a joint change only, demote a voter."""
 
 
 class PeerChange(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """What to do with one peer."""
+    """A membership change for one peer."""
 
     kind: PeerChangeKind
     peer: Peer
 
 
 class StepTransferLeader(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """Hand the region's leadership to ``peer``."""
+    """Transfer the region's leadership to ``peer``."""
 
     peer: Peer
 
 
 class StepChangePeers(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """Propose this membership change (TiKV's ChangePeerV2).
+    """Propose a membership change (TiKV's ChangePeerV2).
 
-    One change is a simple one; several enter a joint configuration; none leaves it.
+    A single change is applied directly. Several changes enter a joint configuration, and an empty
+    list leaves it.
     """
 
     changes: tuple[PeerChange, ...] = ()
 
 
 class StepSplit(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """Split the region at these keys; without any, where the store finds best (in the middle)."""
+    """Split the region at these keys. If there are none, the store splits it in the middle."""
 
     keys: tuple[bytes, ...] = ()
 
 
 class StepMerge(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """Let the region end in its neighbour ``target``, which has peers on the same stores.
+    """Merge the region into its neighbor ``target``, which has peers on the same stores.
 
-    The neighbour is told as it was when this was planned.
+    ``target`` describes the neighbor at the time when the merge was planned.
     """
 
     target: Region
 
 
 Step: TypeAlias = StepTransferLeader | StepChangePeers | StepSplit | StepMerge
-"""The next step for a region's leader, valid for one epoch: see RegionHeartbeatReply."""
+"""The next step for a region's leader. It is valid for one epoch; see RegionHeartbeatReply."""
 
 NO_EPOCH = Epoch(0, 0)
-"""Of no region: epochs count from 1."""
+"""An epoch that matches no region, because real epochs start at 1."""
 
 
 # -- errors ------------------------------------------------------------------------------------
 
 
 class PdNotLeader(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """Only the leader answers; on TiKV's wire this is gRPC's UNAVAILABLE."""
+    """Only the leader serves this request. In TiKV's protocol, this is gRPC status UNAVAILABLE."""
 
     leader: str = ""
-    """Name of the member that leads as far as known, or empty."""
+    """The name of the last known leader, or empty."""
 
 
 class PdBusy(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """A queue is full, or a new leader is not ready yet; ask again."""
+    """A queue is full, or a new leader is not ready yet. The request can be retried."""
 
     reason: str = ""
 
 
 class PdUndetermined(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """The change was put into the log, and this member cannot know any more what became of it."""
+    """The change was appended to the log, but this member can no longer determine its outcome."""
 
 
 class ClusterMismatch(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
@@ -198,38 +199,38 @@ class ClusterMismatch(msgspec.Struct, frozen=True, tag=True, array_like=True, gc
 
 
 class PdNotBootstrapped(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """The cluster has no region yet: some store must send Bootstrap first."""
+    """The cluster has no region yet. A store must send Bootstrap first."""
 
 
 class PdAlreadyBootstrapped(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """There is a first region: another store came first."""
+    """Another store has already created the first region."""
 
 
 class PdRegionNotFound(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """No region of that id, or none known that holds the key."""
+    """PD has no record of a region with this id, or of one that contains this key."""
 
     region_id: int = 0
     key: bytes = b""
 
 
 class PdRangeNotCovered(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """The regions known leave holes in a range that was wanted whole."""
+    """The request required a fully covered range, but the known regions leave gaps in it."""
 
 
 class PdStoreNotFound(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """No store has ever been put under that id."""
+    """No store has ever registered with this id."""
 
     store_id: int = 0
 
 
 class PdStoreTombstone(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """The store was removed; its id is never used again."""
+    """The store has been removed, and its id cannot be reused."""
 
     store_id: int = 0
 
 
 class PdInvalid(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """An argument that cannot be; asking again will not help."""
+    """The request has an invalid argument, and must not be retried."""
 
     message: str = ""
 

@@ -1,4 +1,4 @@
-"""What nodes say to each other."""
+"""Messages between stores."""
 
 from __future__ import annotations
 
@@ -10,43 +10,44 @@ from splitbrain.cluster.messages.region import Epoch, Region, RegionError
 from splitbrain.cluster.messages.txn import TxnRequest
 from splitbrain.cluster.raft.types import Message as RaftMessage
 
-# -- who waits for whose lock: any of it may be lost, and a wait ends by its own limit -------------
+# -- deadlock detection: these messages may be lost, because every wait has a timeout ------------
 
 
 class WaitBegan(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """A transaction waits for another's lock on the sender."""
+    """A transaction has started waiting for another transaction's lock on the sending store."""
 
     wait: WaitForEntry
 
 
 class WaitOver(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """It does not any more: woken, refused or overdue."""
+    """A transaction has stopped waiting, because it was woken, was rejected or timed out."""
 
     wait: WaitForEntry
 
 
 class DeadlockFound(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """That wait closes a circle, which ends with it: it is to be refused."""
+    """A wait would close a cycle, so the waiting request must be rejected."""
 
     deadlock: Deadlock
 
 
-# -- regions' replicas -----------------------------------------------------------------------------
+# -- region replicas -----------------------------------------------------------------------------
 
 
 class RegionMessage(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A message between two peers of a region.
 
     Attributes:
-        from_peer: id of the sending peer.
-        to_peer: id of the peer that it is for: another one that sits there, before or after it,
-            must not take it.
-        epoch: of the region as the sender has applied it; zeros: it has nothing yet.
-        message: between their Raft cores, which name peers by their stores; None: in the region of
-            ``epoch`` the receiver is no member any more, and may go.
-        start: of the region, in messages that may bring a peer into being.
-        end: likewise.
-        heir: without a ``message``: the region was merged into this one, as it was then.
+        from_peer: the id of the sending peer.
+        to_peer: the id of the receiving peer. An earlier or later peer of the region on the same
+            store must not accept the message.
+        epoch: the region's epoch as applied by the sender, or zeros if the sender is uninitialized.
+        message: the Raft message, which identifies peers by their store names. None means that the
+            receiver is no longer a member as of ``epoch``, and can be destroyed.
+        start: the region's start key, in messages that may create a peer.
+        end: the region's end key, in messages that may create a peer.
+        heir: the region that this one was merged into, as of the merge. Set only if ``message`` is
+            None.
     """
 
     region_id: int
@@ -60,9 +61,9 @@ class RegionMessage(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class MergeAsk(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """A region that waits to be merged: has ``target`` become another without taking it in?
+    """Sent by a region awaiting a merge, to check whether ``target`` has changed without merging it.
 
-    ``index``: of the entry that has prepared the merge; the answer repeats it.
+    ``index`` is the index of the entry that prepared the merge. The response echoes it.
     """
 
     region_id: int
@@ -71,35 +72,35 @@ class MergeAsk(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False)
 
 
 class MergeLost(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """The answer to :class:`MergeAsk`, where it is yes: the merge will never be."""
+    """The response to :class:`MergeAsk` if the target has changed, so the merge cannot happen."""
 
     region_id: int
     index: int
 
 
 class RaftBatch(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """Messages of one store to another, in the order of their making."""
+    """Raft messages from one store to another, in the order in which they were created."""
 
     messages: tuple[RegionMessage, ...]
 
 
 class ReadAsk(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """A replica asks its region's leader from where on it may serve a read, and for leave to do so."""
+    """A follower's request to its region's leader for the index at which it may serve a read."""
 
     region_id: int
     from_peer: int
     token: int
-    """The answer repeats it."""
+    """An id that the response echoes."""
     request: RawRequest | RawBatchRequest | TxnRequest
 
 
 class ReadGrant(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """The answer to :class:`ReadAsk`.
+    """The response to :class:`ReadAsk`.
 
     Attributes:
-        index: serve it once this is applied.
-        error: not now: the leader is none, or cannot say.
-        locked: a lock in the leader's memory is in the way of the whole request.
+        index: the read can be served once this index has been applied.
+        error: set if the responding peer is not the leader, or cannot confirm the read.
+        locked: an in-memory lock on the leader that blocks the whole request.
     """
 
     region_id: int
@@ -111,18 +112,18 @@ class ReadGrant(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False
 
 
 class Echo(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """Please answer with the same number, over the ordinary link."""
+    """A request to echo ``nonce`` over the regular link between two stores."""
 
     nonce: int
 
 
 class EchoReply(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """The answer to :class:`Echo`."""
+    """The response to :class:`Echo`."""
 
     nonce: int
 
 
 class Probe(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """Counted where it arrives; never answered, so it tests one direction alone."""
+    """A message that the receiver counts but does not respond to, to test one direction of a link."""
 
     nonce: int

@@ -1,4 +1,4 @@
-"""Raw operations: what a client of a raw cluster asks, and what it gets."""
+"""Requests and responses of the raw (non-transactional) key-value API."""
 
 from __future__ import annotations
 
@@ -32,26 +32,26 @@ class RawPut(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
 
 
 class RawPutReply(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """Done, unless ``error``."""
+    """The response to RawPut."""
 
     error: RegionError | None = None
 
 
 class RawDelete(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """Remove one key, if it is there."""
+    """Delete one key, if it exists."""
 
     key: bytes
     context: Context = HERE
 
 
 class RawDeleteReply(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """Done, unless ``error``."""
+    """The response to RawDelete."""
 
     error: RegionError | None = None
 
 
 class RawCas(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """Set the key to ``value`` (None: remove it) if it now is ``previous`` (None: absent)."""
+    """Set the key to ``value`` (None: delete it) if its value is ``previous`` (None: absent)."""
 
     key: bytes
     previous: bytes | None
@@ -60,7 +60,7 @@ class RawCas(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
 
 
 class RawCasReply(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """``previous`` is what the key was when the comparison was made."""
+    """``previous`` is the key's value at the time of the comparison."""
 
     succeed: bool = False
     previous: bytes | None = None
@@ -68,12 +68,13 @@ class RawCasReply(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=Fal
 
 
 class RawScan(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """Read up to ``limit`` keys in [start, end) in ascending order; empty ``end`` is unbounded.
+    """Read up to ``limit`` keys in [start, end) in ascending order. An empty ``end`` is unbounded.
 
-    All pairs are of one moment (one region, one state machine).
+    The scan is atomic, because it reads the state machine of a single region.
 
-    With ``reverse``, from ``start`` (not included; empty: nothing is below it) downwards to ``end``
-    (included), in descending order, as TiKV has it.  With ``key_only`` all values are empty.
+    With ``reverse``, the scan runs in descending order from ``start`` (exclusive) down to ``end``
+    (inclusive), as in TiKV. An empty ``start`` then matches no keys. With ``key_only``, all
+    returned values are empty.
     """
 
     start: bytes
@@ -85,7 +86,7 @@ class RawScan(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
 
 
 class RawScanReply(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """Pairs of key and value."""
+    """The scanned key-value pairs."""
 
     pairs: tuple[tuple[bytes, bytes], ...] = ()
     error: RegionError | None = None
@@ -95,47 +96,47 @@ class RawScanReply(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=Fa
 
 
 class RawBatchGet(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """Read several keys of one region, all at one moment."""
+    """Read several keys of one region atomically."""
 
     keys: tuple[bytes, ...]
     context: Context = HERE
 
 
 class RawBatchGetReply(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """Pairs of those that are there, in the order asked."""
+    """The key-value pairs of the keys that exist, in request order."""
 
     pairs: tuple[tuple[bytes, bytes], ...] = ()
     error: RegionError | None = None
 
 
 class RawBatchPut(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """Set several keys of one region, all or none; of two values for one key the last counts."""
+    """Set several keys of one region atomically. If a key is repeated, its last value is used."""
 
     pairs: tuple[tuple[bytes, bytes], ...]
     context: Context = HERE
 
 
 class RawBatchPutReply(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """Done, unless ``error``."""
+    """The response to RawBatchPut."""
 
     error: RegionError | None = None
 
 
 class RawBatchDelete(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """Remove several keys of one region, all or none."""
+    """Delete several keys of one region atomically."""
 
     keys: tuple[bytes, ...]
     context: Context = HERE
 
 
 class RawBatchDeleteReply(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """Done, unless ``error``."""
+    """The response to RawBatchDelete."""
 
     error: RegionError | None = None
 
 
 class RawDeleteRange(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """Remove all keys of [start, end), which lies in one region."""
+    """Delete all keys in [start, end). The range must lie within one region."""
 
     start: bytes
     end: bytes
@@ -143,13 +144,13 @@ class RawDeleteRange(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=
 
 
 class RawDeleteRangeReply(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """Done, unless ``error``."""
+    """The response to RawDeleteRange."""
 
     error: RegionError | None = None
 
 
 class RawBatchScan(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """RawScan of several ranges of one region, up to ``each_limit`` keys of each."""
+    """Scan several ranges of one region, reading up to ``each_limit`` keys from each."""
 
     ranges: tuple[tuple[bytes, bytes], ...]
     each_limit: int = 256
@@ -159,7 +160,7 @@ class RawBatchScan(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=Fa
 
 
 class RawBatchScanReply(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """Pairs of all ranges, one range after the other."""
+    """The key-value pairs of all ranges, concatenated in request order."""
 
     pairs: tuple[tuple[bytes, bytes], ...] = ()
     error: RegionError | None = None

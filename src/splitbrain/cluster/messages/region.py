@@ -1,9 +1,10 @@
-"""Regions, the context by which a request names one, and the errors and requests about regions.
+"""Regions, the request context that identifies a region, region errors and region requests.
 
-A region is a range of keys with its replicas.  Two counters, its epoch, order its descriptions.
+A region is a range of keys together with its replicas. Its epoch is a pair of counters that shows
+which of two descriptions of the region is newer.
 
-The docstring of each region error states whether a write certainly did not and will not happen.  The
-client relies on that.
+The docstring of each region error states whether it is a *definite failure*, which means that the
+write has not taken effect and never will. The client relies on this.
 """
 
 from __future__ import annotations
@@ -17,18 +18,18 @@ import msgspec
 
 
 class PeerRole(enum.IntEnum):
-    """What a replica may do; the numbers are metapb.PeerRole's."""
+    """The role of a replica. The values match metapb.PeerRole."""
 
     VOTER = 0
     LEARNER = 1
     INCOMING_VOTER = 2
-    """In a joint configuration: votes in the new one only."""
+    """A voter only in the new half of a joint configuration."""
     DEMOTING_VOTER = 3
-    """In a joint configuration: votes in the old one only."""
+    """A voter only in the old half of a joint configuration."""
 
 
 class Peer(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """One replica: ``id`` is never used again, by whichever region or store."""
+    """One replica of a region. Its ``id`` is never reused in any region or store."""
 
     id: int
     store_id: int
@@ -36,14 +37,14 @@ class Peer(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Epoch(msgspec.Struct, frozen=True, array_like=True, gc=False, order=True):
-    """``conf_version`` grows with each change of the peers, ``version`` with each of the range."""
+    """``conf_version`` increases with each membership change, ``version`` with each range change."""
 
     conf_version: int = 1
     version: int = 1
 
 
 class Region(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Keys of [start, end), as they are stored; an empty bound is none."""
+    """A region covering [start, end), in stored (encoded) keys. An empty bound is unbounded."""
 
     id: int
     start: bytes = b""
@@ -55,7 +56,7 @@ class Region(msgspec.Struct, frozen=True, array_like=True, gc=False):
         return self.start <= key and (not self.end or key < self.end)
 
     def peer_on(self, store_id: int) -> Peer | None:
-        for peer in self.peers:  # no generator: asked for with every request
+        for peer in self.peers:  # avoids a generator, because every request calls this
             if peer.store_id == store_id:
                 return peer
         return None
@@ -65,44 +66,46 @@ class Region(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 REGION_ID = 1
-"""The region over all stores with which a cluster begins."""
+"""The id of a cluster's first region."""
 CONF_VERSION = 1
 REGION_VERSION = 1
 
 
 class Isolation(enum.IntEnum):
-    """What a read may see; the numbers are kvrpcpb.IsolationLevel's."""
+    """The isolation level of a read. The values match kvrpcpb.IsolationLevel."""
 
     SNAPSHOT = 0
     READ_COMMITTED = 1
 
 
 class ReplicaRead(enum.IntEnum):
-    """Which replica may serve a read, and what it owes the reader."""
+    """Which replicas may serve a read, and with what consistency."""
 
     LEADER = 0
-    """Linearizable: the leader, by ReadIndex or lease."""
+    """A linearizable read from the leader, using ReadIndex or a lease."""
     FOLLOWER = 1
-    """Linearizable: any replica, after a ReadIndex that it asks of the leader."""
+    """A linearizable read from any replica, which first requests a ReadIndex from the leader."""
     STALE = 2
-    """Any replica, of the version asked for, once that is below the region's safe timestamp."""
+    """A read from any replica, at a timestamp that the region's safe timestamp has reached."""
     EVENTUAL = 3
-    """Any replica, from what it has applied.  Ours: TiKV's protocol has no such read."""
+    """A read of any replica's applied state. This is an extension to TiKV's protocol."""
 
 
 class Context(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Zero means unset, and is not checked.
+    """The target and options of a request. A field that is zero is unset, and is not checked.
 
     Attributes:
-        conf_version: membership part of the region's epoch; not checked for reads and writes.
-        version: range part of the epoch; must be equal, a newer client is refused too.
-        peer_id: id of the region's peer on that store.
-        term: not 0 only from a caller that wants StaleCommand when the term has moved on.
-        isolation: of transactional reads.
-        resolved_locks: start timestamps whose locks a read passes over: rolled back, pushed beyond
-            the read, or committed after it.
-        committed_locks: start timestamps whose locks a read takes for committed before it.
-        is_retry: the client may have sent this before.
+        conf_version: the membership part of the region's epoch. It is not checked for reads and
+            writes.
+        version: the range part of the epoch. It must match exactly, so a newer one is also
+            rejected.
+        peer_id: the id of the region's peer on the target store.
+        term: if nonzero, the request fails with StaleCommand when the term has changed.
+        isolation: the isolation level of transactional reads.
+        resolved_locks: the start timestamps of locks that a read may skip, because their
+            transactions were rolled back, pushed past the read, or committed after it.
+        committed_locks: the start timestamps of locks that a read treats as committed before it.
+        is_retry: whether the client may have sent this request before.
     """
 
     region_id: int = REGION_ID
@@ -120,57 +123,58 @@ class Context(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 HERE = Context()
-"""The context of a client that knows the one region and names no store."""
+"""The default context, which addresses the first region on whichever store receives it."""
 
 
 # -- region errors (errorpb) -------------------------------------------------------------------
 
 
 class NotLeader(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """Only the leader serves this.  A true no: the write was never appended."""
+    """Only the leader serves this request. A definite failure: the write was never appended."""
 
     leader: str = ""
-    """Name of the node that is leader as far as known, or empty."""
+    """The node name of the last known leader, or empty."""
     region_id: int = REGION_ID
     peer_id: int = 0
-    """The region's peer on that node; 0: unknown."""
+    """The id of the region's peer on that node, or 0 if it is unknown."""
 
 
 class StaleCommand(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """The term has moved on.  A true no: another entry is committed in the write's place."""
+    """The term has changed. A definite failure: another entry was committed at the write's index."""
 
 
 class ServerIsBusy(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """A queue is full.  A true no: nothing was appended."""
+    """A queue is full. A definite failure: nothing was appended."""
 
     reason: str = ""
 
 
 class StoreNotMatch(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """The request was for another store.  A true no."""
+    """The request was addressed to another store. A definite failure."""
 
     wanted: int = 0
     actual: int = 0
 
 
 class PeerNotMatch(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """The request was for another peer of the region (MismatchPeerId).  A true no."""
+    """The request was addressed to another peer of the region (MismatchPeerId). A definite failure."""
 
     wanted: int = 0
     actual: int = 0
 
 
 class RegionNotFound(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """The store has no such region.  The request was certainly not appended."""
+    """The store has no such region. A definite failure: nothing was appended."""
 
     region_id: int = 0
 
 
 class EpochNotMatch(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """The region's range has changed since the client looked it up.  A true no.
+    """The region's range has changed since the client looked it up. A definite failure.
 
-    ``regions``: what is now where the client believed the region to be, as far as this store knows,
-    with (conf_version, version) being the asked one's.  Empty: look it up again.
+    ``conf_version`` and ``version`` are the current epoch of the requested region. ``regions``
+    lists the regions on this store that now cover its old range. If the list is empty, the client
+    must look the region up again.
     """
 
     conf_version: int = CONF_VERSION
@@ -179,7 +183,7 @@ class EpochNotMatch(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=F
 
 
 class KeyNotInRegion(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """The key is outside of the region.  A true no: a write is tested as it is applied, by all."""
+    """The key is outside the region. A definite failure: every replica checks this at apply time."""
 
     key: bytes = b""
     region_id: int = 0
@@ -188,24 +192,30 @@ class KeyNotInRegion(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=
 
 
 class RegionNotInitialized(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """The peer waits for its first snapshot.  A true no."""
+    """The peer is waiting for its first snapshot. A definite failure."""
 
     region_id: int = 0
 
 
 class MaxTimestampNotSynced(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """A new leader has no timestamp yet from which async commit may count.  A true no."""
+    """A new leader has not yet fetched the timestamp that async commit needs. A definite failure."""
 
 
 class ReadIndexNotReady(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """The read could not be confirmed: the region changes, or has no leader.  Only for reads."""
+    """The read could not be confirmed, because the region is changing or has no leader.
+
+    Only reads fail with this error.
+    """
 
     region_id: int = 0
     reason: str = ""
 
 
 class DataIsNotReady(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """A stale read wants more than is known to be complete here.  Told of reads only."""
+    """A stale read's timestamp is above this replica's safe timestamp.
+
+    Only reads fail with this error.
+    """
 
     region_id: int = 0
     peer_id: int = 0
@@ -213,13 +223,13 @@ class DataIsNotReady(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=
 
 
 class ProposalInMergingMode(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """The region is about to become a part of its neighbour.  A true no."""
+    """The region is being merged into its neighbor. A definite failure."""
 
     region_id: int = 0
 
 
 class EntryTooLarge(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """The write is larger than the log takes.  A true no, and no retry will help."""
+    """The write exceeds the maximum entry size. A definite failure that must not be retried."""
 
     size: int = 0
     limit: int = 0
@@ -227,20 +237,20 @@ class EntryTooLarge(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=F
 
 
 class MismatchMode(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """A transactional request to a raw cluster, or vice versa.  No retry will help."""
+    """A transactional request was sent to a raw cluster, or vice versa. It must not be retried."""
 
     mode: str = ""
     """The mode of this cluster: ``raw`` or ``txn``."""
 
 
 class UndeterminedResult(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """The write was appended, and this store cannot know any more what became of it."""
+    """The write was appended, but this store can no longer determine its outcome."""
 
     message: str = ""
 
 
 class OtherError(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """An error of another system that is unknown here; the outcome of a write is unknown."""
+    """An unrecognized error from another system. The outcome of a write is unknown."""
 
     message: str = ""
 
@@ -270,9 +280,9 @@ RegionError: TypeAlias = (
 
 
 class SplitRegion(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """Split the region of the context at these user keys; the store encodes them.
+    """Split the context's region at these user keys, which the store encodes.
 
-    ``raw``: they are keys of a raw cluster.
+    ``raw`` is true if the keys belong to a raw cluster.
     """
 
     keys: tuple[bytes, ...]
@@ -281,17 +291,17 @@ class SplitRegion(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=Fal
 
 
 class SplitRegionReply(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """What is now where the region was, from left to right."""
+    """The regions that now cover the original range, in key order."""
 
     regions: tuple[Region, ...] = ()
     error: RegionError | None = None
 
 
 class UnsafeDestroyRange(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """Delete [start, end) on this store, in all its regions, without the Raft log.
+    """Delete [start, end) from all regions on this store, bypassing the Raft log.
 
-    The bounds are user keys; an empty one is unbounded.  Other replicas differ from this one until they
-    get the same request.
+    The bounds are user keys, and an empty bound is unbounded. This replica diverges from the others
+    until they receive the same request.
     """
 
     start: bytes = b""
@@ -300,7 +310,7 @@ class UnsafeDestroyRange(msgspec.Struct, frozen=True, tag=True, array_like=True,
 
 
 class UnsafeDestroyRangeReply(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """The range is deleted on this store, unless there is an error."""
+    """The response to UnsafeDestroyRange."""
 
     error: RegionError | None = None
 

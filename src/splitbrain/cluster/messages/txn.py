@@ -1,25 +1,25 @@
-"""Transactional operations: what a client of a transactional cluster asks, and what it gets.
+"""Requests and responses of the transactional API.
 
-The meaning is TiKV's (``kvrpcpb``).  Timestamps are the oracle's: physical milliseconds << 18 |
-logical.  Keys are the user's own; the store encodes them.  Every reply has ``region_error`` (see
-``region``), and then nothing else in it counts.
+The semantics follow TiKV (``kvrpcpb``). Timestamps come from the timestamp oracle, in the format
+physical milliseconds << 18 | logical. Keys are user keys, which the store encodes. Every reply has
+a ``region_error`` (see ``region``). If it is set, the other fields are meaningless.
 
     request              reply                     writes
     Get                  GetReply
     BatchGet             BatchGetReply
     Scan                 ScanReply
     ScanLock             ScanLockReply
-    Prewrite             PrewriteReply             locks (or, in one phase, commit records)
+    Prewrite             PrewriteReply             locks, or commit records in a one-phase commit
     Commit               CommitReply               commit records
     BatchRollback        BatchRollbackReply        rollback records
     Cleanup              CleanupReply              a rollback record
-    CheckTxnStatus       CheckTxnStatusReply       at times: pushes or rolls back the primary
-    CheckSecondaryLocks  CheckSecondaryLocksReply  at times: rollback records
+    CheckTxnStatus       CheckTxnStatusReply       may push or roll back the primary lock
+    CheckSecondaryLocks  CheckSecondaryLocksReply  may write rollback records
     ResolveLock          ResolveLockReply          commit or rollback records
-    TxnHeartBeat         TxnHeartBeatReply         the primary's lock
+    TxnHeartBeat         TxnHeartBeatReply         the primary lock
     PessimisticLock      PessimisticLockReply      locks
     PessimisticRollback  PessimisticRollbackReply  removes locks
-    ListRecords          ListRecordsReply          (not TiKV's)
+    ListRecords          ListRecordsReply          (an extension to TiKV's protocol)
     StoreSafeTs          StoreSafeTsReply          (TiKV's GetStoreSafeTS)
     SafeTsBatch          none                      (from a region's leader to the other stores)
 """
@@ -34,20 +34,20 @@ import msgspec
 from splitbrain.cluster.messages.key_errors import LockInfo, TxnError
 from splitbrain.cluster.messages.region import HERE, Context, RegionError
 
-# -- what is done to keys --------------------------------------------------------------------------
+# -- mutations -----------------------------------------------------------------------------------
 
 
 class MutationKind(enum.IntEnum):
-    """What a transaction does to a key; numbers as in kvrpcpb.Op."""
+    """The operation that a transaction performs on a key. The values match kvrpcpb.Op."""
 
     PUT = 0
     DELETE = 1
     LOCK = 2
-    """Guards the key and leaves it as it is."""
+    """Locks the key without changing its value."""
     INSERT = 4
-    """A put that wants the key to be absent."""
+    """A put that fails if the key exists."""
     CHECK_NOT_EXISTS = 6
-    """Wants the key to be absent, and locks nothing."""
+    """Fails if the key exists. Takes no lock."""
 
 
 class Assertion(enum.IntEnum):
@@ -63,7 +63,7 @@ class AssertionLevel(enum.IntEnum):
 
     OFF = 0
     FAST = 1
-    """Where the newest record was read anyway."""
+    """Only for keys whose newest record had to be read anyway."""
     STRICT = 2
 
 
@@ -89,7 +89,7 @@ class Action(enum.IntEnum):
 
 
 class Mutation(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """One key of a transaction's writes; ``value`` counts for PUT and INSERT."""
+    """A transaction's write to one key. Only PUT and INSERT use ``value``."""
 
     kind: MutationKind
     key: bytes
@@ -106,19 +106,20 @@ class Pair(msgspec.Struct, frozen=True, array_like=True, gc=False):
     commit_ts: int = 0
 
 
-# -- locks before the writes -----------------------------------------------------------------------
+# -- pessimistic locks ---------------------------------------------------------------------------
 
 
 class PessimisticLock(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """Lock keys of one region before they are written; all or none.
+    """Atomically lock keys of one region before they are written.
 
     Attributes:
-        keys: each with "must be absent".
-        for_update_ts: the keys are locked (and read) as of this.
-        wait_ms: how long to wait for another's lock: < 0 not at all, 0 the store's default.
-        return_values: tell the values, as of for_update_ts.
-        check_existence: tell whether they are there.
-        lock_only_if_exists: leave absent keys unlocked.
+        keys: pairs of a key and a flag that requires the key to be absent.
+        for_update_ts: the timestamp at which the keys are locked and read.
+        wait_ms: how long to wait for another transaction's lock. A negative value means no waiting,
+            and 0 selects the store's default.
+        return_values: return the values as of for_update_ts.
+        check_existence: return whether each key exists.
+        lock_only_if_exists: do not lock keys that are absent.
     """
 
     keys: tuple[tuple[bytes, bool], ...]
@@ -136,7 +137,7 @@ class PessimisticLock(msgspec.Struct, frozen=True, tag=True, array_like=True, gc
 
 
 class PessimisticLockReply(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """``values`` (None: absent) in the order of the keys, if asked; ``found`` likewise."""
+    """If requested, ``values`` (None: absent) and ``found`` have one item per key, in order."""
 
     values: tuple[bytes | None, ...] = ()
     found: tuple[bool, ...] = ()
@@ -145,7 +146,7 @@ class PessimisticLockReply(msgspec.Struct, frozen=True, tag=True, array_like=Tru
 
 
 class PessimisticRollback(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """Drop pessimistic locks up to ``for_update_ts``; no keys: all in the region."""
+    """Remove pessimistic locks up to ``for_update_ts``. Without keys, search the whole region."""
 
     keys: tuple[bytes, ...]
     start_ts: int
@@ -156,17 +157,17 @@ class PessimisticRollback(msgspec.Struct, frozen=True, tag=True, array_like=True
 class PessimisticRollbackReply(
     msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False
 ):
-    """Done, unless an error."""
+    """The response to PessimisticRollback."""
 
     errors: tuple[TxnError, ...] = ()
     region_error: RegionError | None = None
 
 
-# -- all that a region holds: asked by testers, of minitikv alone ----------------------------------
+# -- listing a region's contents: a minitikv extension for tests ---------------------------------
 
 
 class HeldLock(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A lock, and the value that it guards; None: it is missing, or of no matter."""
+    """A lock and its pending value. ``value`` is None if it is missing or the lock has none."""
 
     lock: LockInfo
     value: bytes | None = None
@@ -176,11 +177,12 @@ class HeldRecord(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A commit or rollback record.
 
     Attributes:
-        key: the user's.
-        commit_ts: of a rollback its start_ts.
+        key: the user key.
+        commit_ts: the commit timestamp or, for a rollback, the start timestamp.
         kind: put, delete, lock or rollback.
-        value: of a put; None: it is missing.
-        overlapped_rollback: another transaction's rollback lies on this one's place.
+        value: the value of a put, or None if it is missing.
+        overlapped_rollback: whether this record also serves as another transaction's rollback
+            record.
     """
 
     key: bytes
@@ -192,16 +194,16 @@ class HeldRecord(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class ListRecords(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """Locks and records of the region in the context, linearizably: a read of everything."""
+    """Read all locks and records of the context's region, linearizably."""
 
     context: Context = HERE
 
 
 class ListRecordsReply(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """In the order of keys, and the newest record first.
+    """The region's locks and records, in key order. Each key's records are listed newest first.
 
-    ``start`` and ``end`` are the range as users know it; ``applied`` is the index behind the answer;
-    what is not above ``safe_point`` may have been collected.
+    ``start`` and ``end`` are the region's range in user keys, and ``applied`` is the applied index
+    at the time of the read. Records at or below ``safe_point`` may have been garbage collected.
     """
 
     start: bytes = b""
@@ -213,7 +215,7 @@ class ListRecordsReply(msgspec.Struct, frozen=True, tag=True, array_like=True, g
     safe_point: int = 0
 
 
-# -- reads, the two phases, and what becomes of others' transactions -------------------------------
+# -- reads, two-phase commit and lock resolution -------------------------------------------------
 
 
 class Get(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
@@ -244,7 +246,7 @@ class BatchGet(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False)
 
 
 class BatchGetReply(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """Pairs of the keys that are there (or locked), in the order asked."""
+    """The pairs of the keys that exist or are locked, in request order."""
 
     pairs: tuple[Pair, ...] = ()
     error: TxnError | None = None
@@ -252,10 +254,10 @@ class BatchGetReply(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=F
 
 
 class Scan(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """Read up to ``limit`` keys of [start, end) as of ``version``; empty end: unbounded.
+    """Read up to ``limit`` keys in [start, end) as of ``version``. An empty ``end`` is unbounded.
 
-    With ``reverse``, from ``start`` (not included; empty: unbounded) downwards to ``end``
-    (included), in descending order, as TiKV has it.
+    With ``reverse``, the scan runs in descending order from ``start`` (exclusive; unbounded if
+    empty) down to ``end`` (inclusive), as in TiKV.
     """
 
     start: bytes
@@ -268,7 +270,7 @@ class Scan(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
 
 
 class ScanReply(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """Pairs in the order of the scan; a lock in the way uses up one of the limit."""
+    """The pairs in scan order. A locked key counts toward the limit."""
 
     pairs: tuple[Pair, ...] = ()
     error: TxnError | None = None
@@ -276,7 +278,7 @@ class ScanReply(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False
 
 
 class ScanLock(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """Locks with start_ts <= max_version in [start, end), at most ``limit`` (0: all)."""
+    """List up to ``limit`` (0: no limit) locks in [start, end) with start_ts <= max_version."""
 
     max_version: int
     start: bytes = b""
@@ -286,7 +288,7 @@ class ScanLock(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False)
 
 
 class ScanLockReply(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """Locks in the order of their keys."""
+    """The locks, in key order."""
 
     locks: tuple[LockInfo, ...] = ()
     error: TxnError | None = None
@@ -294,17 +296,19 @@ class ScanLockReply(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=F
 
 
 class Prewrite(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """First phase: lock the keys of one region and leave the values with the locks.
+    """The first phase of a commit: lock keys of one region, and store their values with the locks.
 
     Attributes:
-        for_update_ts: not 0 in a pessimistic transaction, which also has one of
-            ``pessimistic_actions`` for each mutation.
-        for_update_ts_constraints: mutation's position -> what its pessimistic lock's for_update_ts
-            must be.
-        min_commit_ts: 0: readers must not push this transaction's commit.
-        use_async_commit: committed once all keys are prewritten; ``secondaries`` then counts.
-        try_one_pc: commit at once, all keys being in this request.
-        max_commit_ts: with either, give it up rather than commit later than this (0: no bound).
+        for_update_ts: nonzero in a pessimistic transaction, which must also send one item of
+            ``pessimistic_actions`` per mutation.
+        for_update_ts_constraints: pairs of a mutation's position and the for_update_ts that its
+            pessimistic lock must have.
+        min_commit_ts: the lowest allowed commit timestamp. If it is 0, readers must not push it.
+        use_async_commit: the transaction is committed once all its keys are prewritten. Only async
+            commits use ``secondaries``.
+        try_one_pc: commit immediately. This request must contain all keys of the transaction.
+        max_commit_ts: an async or one-phase commit falls back to two phases rather than commit
+            above this timestamp (0: no limit).
     """
 
     mutations: tuple[Mutation, ...]
@@ -326,11 +330,12 @@ class Prewrite(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False)
 
 
 class PrewriteReply(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """With ``errors`` nothing at all was written.
+    """The response to Prewrite. If there are ``errors``, nothing was written.
 
     Attributes:
-        min_commit_ts: of an async commit; 0: it fell back to two phases.
-        one_pc_commit_ts: the commit timestamp of a commit in one phase; 0: it was none.
+        min_commit_ts: the lowest commit timestamp of an async commit, or 0 if it fell back to two
+            phases.
+        one_pc_commit_ts: the commit timestamp of a one-phase commit, or 0 if there was none.
     """
 
     errors: tuple[TxnError, ...] = ()
@@ -340,7 +345,7 @@ class PrewriteReply(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=F
 
 
 class Commit(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """Second phase; the transaction is committed once its primary is."""
+    """The second phase of a commit. The transaction is committed once its primary key is."""
 
     keys: tuple[bytes, ...]
     start_ts: int
@@ -349,7 +354,7 @@ class Commit(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
 
 
 class CommitReply(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """``commit_ts``: the one that counts."""
+    """``commit_ts`` is the actual commit timestamp, which an earlier request may have set."""
 
     commit_ts: int = 0
     error: TxnError | None = None
@@ -357,7 +362,7 @@ class CommitReply(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=Fal
 
 
 class BatchRollback(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """The transaction's own client rolls it back."""
+    """Roll back keys of a transaction. Sent by the transaction's own client."""
 
     keys: tuple[bytes, ...]
     start_ts: int
@@ -365,14 +370,14 @@ class BatchRollback(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=F
 
 
 class BatchRollbackReply(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """Done, unless an error."""
+    """The response to BatchRollback."""
 
     error: TxnError | None = None
     region_error: RegionError | None = None
 
 
 class Cleanup(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """Roll the key back unless its lock lives (``current_ts`` 0: whatever its TTL)."""
+    """Roll back a key unless its lock is still valid. If ``current_ts`` is 0, ignore the TTL."""
 
     key: bytes
     start_ts: int
@@ -381,7 +386,7 @@ class Cleanup(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
 
 
 class CleanupReply(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """``commit_ts`` is not 0 if it was committed."""
+    """``commit_ts`` is nonzero if the key was already committed."""
 
     commit_ts: int = 0
     error: TxnError | None = None
@@ -389,7 +394,7 @@ class CleanupReply(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=Fa
 
 
 class CheckTxnStatus(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """The status of a transaction, by its primary."""
+    """Determine the status of a transaction from its primary key."""
 
     primary: bytes
     lock_ts: int
@@ -403,9 +408,10 @@ class CheckTxnStatus(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=
 
 
 class CheckTxnStatusReply(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """ttl_ms > 0: alive; commit_ts > 0: committed; both 0: rolled back, but for two actions.
+    """A transaction's status: alive if ttl_ms > 0, committed if commit_ts > 0, otherwise rolled back.
 
-    Those are LOCK_NOT_EXIST_DO_NOTHING and TTL_EXPIRE_PESSIMISTIC_ROLLBACK: undecided.
+    As an exception, the actions LOCK_NOT_EXIST_DO_NOTHING and TTL_EXPIRE_PESSIMISTIC_ROLLBACK mean
+    that the outcome is still undecided.
     """
 
     ttl_ms: int = 0
@@ -417,7 +423,7 @@ class CheckTxnStatusReply(msgspec.Struct, frozen=True, tag=True, array_like=True
 
 
 class CheckSecondaryLocks(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """Are these keys of an async commit all prewritten?  A missing one is rolled back."""
+    """Check that these keys of an async commit are prewritten, and roll back one that is not."""
 
     keys: tuple[bytes, ...]
     start_ts: int
@@ -427,7 +433,11 @@ class CheckSecondaryLocks(msgspec.Struct, frozen=True, tag=True, array_like=True
 class CheckSecondaryLocksReply(
     msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False
 ):
-    """As many locks as keys: all prewritten.  Fewer: commit_ts decides (0: rolled back)."""
+    """The status of an async commit's secondary keys.
+
+    If there is a lock for every key, all of them are prewritten. Otherwise, the transaction was
+    committed at ``commit_ts``, or rolled back if that is 0.
+    """
 
     locks: tuple[LockInfo, ...] = ()
     commit_ts: int = 0
@@ -436,11 +446,11 @@ class CheckSecondaryLocksReply(
 
 
 class ResolveLock(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """Commit (``commit_ts``) or roll back (0) a finished transaction's locks.
+    """Commit a finished transaction's locks at ``commit_ts``, or roll them back if it is 0.
 
     Attributes:
-        txns: several (start_ts, commit_ts) at once, instead.
-        keys: only these; else all in the region.
+        txns: (start_ts, commit_ts) pairs, to resolve several transactions in one request.
+        keys: the keys to resolve. If empty, all matching locks in the region are resolved.
     """
 
     start_ts: int = 0
@@ -451,7 +461,7 @@ class ResolveLock(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=Fal
 
 
 class ResolveLockReply(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """Done, unless an error."""
+    """The response to ResolveLock."""
 
     error: TxnError | None = None
     region_error: RegionError | None = None
@@ -467,7 +477,7 @@ class TxnHeartBeat(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=Fa
 
 
 class TxnHeartBeatReply(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """The lock's TTL now."""
+    """The lock's current TTL."""
 
     ttl_ms: int = 0
     error: TxnError | None = None
@@ -514,11 +524,11 @@ TxnAnswer: TypeAlias = (
 
 
 class SafeTs(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """From ``index`` on the region's state as of versions up to ``safe_ts`` does not change.
+    """A guarantee that, from ``index`` on, the region's versions up to ``safe_ts`` are final.
 
     Attributes:
-        version: the region's range by its epoch; it says nothing of another range.
-        index: of an entry; a replica that has applied it has all that was committed by then.
+        version: the range part of the region's epoch. The guarantee covers only that range.
+        index: a log index. A replica that has applied it has every commit up to ``safe_ts``.
     """
 
     region_id: int
@@ -528,15 +538,15 @@ class SafeTs(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class SafeTsBatch(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """The safe timestamps of one store's leaders, for the replicas on another store."""
+    """The safe timestamps of the regions that a store leads, sent to another store's replicas."""
 
     marks: tuple[SafeTs, ...]
 
 
 class StoreSafeTs(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """Up to which version can this store serve stale reads?
+    """Get the highest version at which this store can serve stale reads of a range.
 
-    ``start`` and ``end`` are stored keys; an empty ``end`` is unbounded.
+    ``start`` and ``end`` are stored (encoded) keys. An empty ``end`` is unbounded.
     """
 
     start: bytes = b""
@@ -544,6 +554,6 @@ class StoreSafeTs(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=Fal
 
 
 class StoreSafeTsReply(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """The lowest safe timestamp of the store's peers in the range; 0: one is unknown."""
+    """The lowest safe timestamp of the store's peers in the range, or 0 if any is unknown."""
 
     safe_ts: int = 0

@@ -1,17 +1,17 @@
-r"""The encoding of stored keys, locks and records.  The versions of a key are adjacent, newest first.
+r"""The encoding of stored keys, locks and records. A key's versions are adjacent, newest first.
 
-A user key is cut into groups of eight bytes, the last one padded with zeros.  After each group comes a
-marker: 0xFF minus the number of padding bytes.  A key whose length is a multiple of eight gets one more
-group, of padding only.  So encoded keys have the same order as user keys, and no encoded key is a
-prefix of another: with suffixes, the versions of two keys never mix.  (This is MyRocks' memcomparable
-format, which TiKV uses.)
+A user key is split into groups of eight bytes, and the last group is padded with zeros. Each group
+is followed by a marker: 0xFF minus the number of padding bytes. If the key's length is a multiple
+of eight, an extra group of padding is added. Encoded keys therefore sort like user keys, and no
+encoded key is a prefix of another, so the versions of two keys never interleave. This is the
+memcomparable format of MyRocks, which TiKV also uses.
 
     >>> encode_key(b"abc").hex(" ")
     '61 62 63 00 00 00 00 00 fa'
     >>> encode_key(b"a") < encode_key(b"a\0") < encode_key(b"b")
     True
 
-The suffix of a version is its timestamp with all bits flipped, big-endian, so a later one sorts first.
+A version's suffix is its big-endian timestamp with all bits inverted, so newer versions sort first.
 
     >>> key = encode_key(b"abc")
     >>> versioned(key, 7) < versioned(key, 6)
@@ -19,8 +19,8 @@ The suffix of a version is its timestamp with all bits flipped, big-endian, so a
     >>> split_version(versioned(key, 7)) == (key, 7)
     True
 
-In ``mvcc`` a "key" is an encoded key; messages have user keys, which are converted where requests come
-in and replies go out.  An empty bound of a range means "unbounded" and is never encoded.
+Within ``mvcc``, "key" means an encoded key. Messages contain user keys, which are converted on the
+way in and out. An empty range bound means "unbounded" and is never encoded.
 """
 
 from __future__ import annotations
@@ -36,18 +36,18 @@ from splitbrain.cluster.messages.key_errors import LockInfo, LockKind
 
 
 TS_MAX = 2**64 - 1
-"""As the version of a read: the newest one."""
+"""The read timestamp that selects the newest version."""
 
 LOGICAL_BITS = 18
 _GROUP = 8
 _FULL_MARKER = b"\xff"
 _ENDINGS = tuple(bytes(padding) + bytes([0xFF - padding]) for padding in range(_GROUP, 0, -1))
-"""Padding and marker of the last group, by the number of the key's bytes in it."""
+"""The padding and marker of the last group, indexed by the number of key bytes in it."""
 _SUFFIX = struct.Struct(">Q")
 
 
 def encode_key(key: bytes) -> bytes:
-    """The encoded form of a user key."""
+    """Encode a user key."""
     groups = []
     start, length = 0, len(key)
     while start + _GROUP <= length:
@@ -58,15 +58,15 @@ def encode_key(key: bytes) -> bytes:
 
 
 def encode_bound(key: bytes) -> bytes:
-    """The encoded form of a range's bound; empty stays empty."""
+    """Encode a range bound. An empty bound stays empty."""
     return encode_key(key) if key else b""
 
 
 def decode_key(encoded: bytes) -> bytes:
-    """The user key.
+    """Decode an encoded key into the user key.
 
     Raises:
-        ValueError: this is not an encoded key.
+        ValueError: the input is not a valid encoded key.
     """
     if encoded:
         padded_key = bytearray(encoded)
@@ -78,22 +78,22 @@ def decode_key(encoded: bytes) -> bytes:
 
 
 def versioned(key: bytes, timestamp: int) -> bytes:
-    """The stored key of one version of an encoded key."""
+    """Return the stored key for one version of an encoded key."""
     return key + _SUFFIX.pack(TS_MAX - timestamp)
 
 
 def split_version(stored: bytes) -> tuple[bytes, int]:
-    """The encoded key and the timestamp of a stored version."""
+    """Split a stored key into its encoded key and its timestamp."""
     return stored[:-8], TS_MAX - int.from_bytes(stored[-8:], "big")
 
 
 def versions_end(key: bytes) -> bytes:
-    """A bound above all versions of ``key`` and below those of the next key."""
+    """Return a bound above all versions of ``key`` and below those of the next key."""
     return key + b"\xff" * (_SUFFIX.size + 1)
 
 
 def physical_ms(timestamp: int) -> int:
-    """The wall-clock part of an oracle's timestamp, in milliseconds."""
+    """Return the physical (wall-clock) part of a timestamp, in milliseconds."""
     return timestamp >> LOGICAL_BITS
 
 
@@ -101,37 +101,38 @@ def physical_ms(timestamp: int) -> int:
 
 
 SHORT_VALUE_BYTES_MAX = 255
-"""A longer value goes to the DEFAULT column."""
+"""Longer values are stored in the DEFAULT column family."""
 
 
 class WriteKind(enum.IntEnum):
-    """What a transaction did to a key."""
+    """The kind of a write record."""
 
     PUT = 0
     DELETE = 1
     LOCK = 2
-    """It only locked the key."""
+    """The transaction locked the key without changing it."""
     ROLLBACK = 3
-    """It was rolled back, and will never write the key."""
+    """The transaction was rolled back, and will never write the key."""
 
 
 class Lock(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The lock of a transaction on a key.
+    """A transaction's lock on a key.
 
     Attributes:
-        kind: the kind of its commit record, or PESSIMISTIC.
-        primary: the user key that decides the outcome of the transaction.
-        start_ts: identifies the transaction.
-        ttl_ms: the lock expires this long after start_ts (its physical part).
-        short_value: the value of a PUT, unless it is long.
+        kind: the kind of the future commit record, or PESSIMISTIC.
+        primary: the user key whose state determines the outcome of the transaction.
+        start_ts: the start timestamp, which identifies the transaction.
+        ttl_ms: how long the lock is valid, counted from the physical part of start_ts.
+        short_value: the value of a PUT, if it is short enough to be stored inline.
         for_update_ts: 0 in an optimistic transaction.
-        txn_size: the approximate number of keys of the transaction.
-        min_commit_ts: the commit timestamp is at least this; 0: it must not be pushed.
-        use_async_commit: the transaction is committed once all its keys are prewritten.
-        secondaries: on the primary of an async commit, the other user keys.
-        rollback_ts: start timestamps of transactions that were rolled back at this key.  A commit
-            record at the same timestamp would replace their rollback record, and then has to say so.
-        one_pc: a one-phase commit; such a lock is never stored, only kept in memory.
+        txn_size: the approximate number of keys in the transaction.
+        min_commit_ts: the lowest allowed commit timestamp. If it is 0, readers must not push it.
+        use_async_commit: whether the transaction is committed once all its keys are prewritten.
+        secondaries: the other user keys. Set only on the primary lock of an async commit.
+        rollback_ts: the start timestamps of other transactions that were rolled back at this key. A
+            commit record at one of these timestamps overwrites the rollback record, so it must set
+            ``has_overlapped_rollback``.
+        one_pc: whether the lock belongs to a one-phase commit. Such a lock exists only in memory.
     """
 
     kind: LockKind
@@ -149,22 +150,24 @@ class Lock(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class WriteRecord(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """What a transaction did to a key.
+    """A commit or rollback record.
 
-    A lock is stored under its key; a record under its key and commit timestamp (a rollback record under
-    its start timestamp).  A value of up to 255 bytes is in the lock, and later in the record.  A longer
-    one is in the DEFAULT column, under its key and *start* timestamp, so that a commit need not move
-    it.
+    A lock is stored under its key. A commit record is stored under its key and commit timestamp,
+    and a rollback record under its key and start timestamp. A value of up to 255 bytes is stored
+    inline, first in the lock and later in the record. A longer value is stored in the DEFAULT
+    column family under its key and *start* timestamp, so that a commit does not have to move it.
 
     Attributes:
-        start_ts: identifies the transaction; a long value is stored under it.
-        short_value: the value of a PUT, unless it is long.
-        protected: a later rollback must not remove this ROLLBACK record.
-        has_overlapped_rollback: the transaction that *started* at this record's commit timestamp
-            was rolled back here; its rollback record would have the same stored key.
-        gc_fence: with has_overlapped_rollback, the commit timestamp of the next newer PUT or DELETE
-            when this record was rewritten (0: none).  A replica that had already collected the
-            record as garbage gets it back; readers at or above the fence must ignore it.
+        start_ts: the start timestamp, which identifies the transaction and locates a long value.
+        short_value: the value of a PUT, if it is short enough to be stored inline.
+        protected: whether later rollbacks must leave this ROLLBACK record in place.
+        has_overlapped_rollback: whether the transaction that *started* at this record's commit
+            timestamp was rolled back at this key. Its rollback record would have the same stored
+            key.
+        gc_fence: the commit timestamp of the next newer PUT or DELETE at the time when
+            has_overlapped_rollback was set, or 0 if there was none. Setting the flag rewrites the
+            record, which restores it on a replica that had already garbage collected it. Readers at
+            or above the fence must therefore ignore the record.
     """
 
     kind: WriteKind
@@ -176,7 +179,7 @@ class WriteRecord(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     @property
     def is_data(self) -> bool:
-        """Whether it is a PUT or DELETE, which readers see."""
+        """Whether the record is a PUT or DELETE, the two kinds that are visible to readers."""
         return self.kind <= WriteKind.DELETE
 
     @property
@@ -210,7 +213,7 @@ def decode_record(data: bytes) -> WriteRecord:
 
 
 def lock_info(key: bytes, lock: Lock) -> LockInfo:
-    """The lock at the encoded ``key``, as reported to clients."""
+    """Describe the lock on the encoded ``key`` for a client."""
     return LockInfo(
         key=decode_key(key),
         primary=lock.primary,

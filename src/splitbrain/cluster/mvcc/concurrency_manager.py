@@ -1,13 +1,14 @@
-"""TiKV's concurrency manager: a store's highest read timestamp, its locks in memory, and latches.
+"""TiKV's concurrency manager: a store's highest read timestamp, in-memory locks and latches.
 
-For an async or one-phase commit the store chooses the commit timestamp.  It must be above every
-timestamp at which the keys may have been read, so the store keeps the highest timestamp of all reads,
-``max_ts``.  From the choice of ``min_commit_ts`` until the locks are applied, the columns have neither
-locks nor records.  Meanwhile the locks are in memory, and readers check them FIRST.
+In an async or one-phase commit, the store chooses the commit timestamp. That timestamp must be
+above every timestamp at which the keys may have been read, so the store tracks the highest
+timestamp of any read, ``max_ts``. Between choosing ``min_commit_ts`` and applying the locks, the
+column families contain no trace of the transaction. During that time the locks are held in memory,
+and readers must check them *before* reading the column families.
 
-A new leader of a region does not know the reads of its predecessor.  It must raise ``max_ts`` to a
-fresh timestamp of the oracle before it accepts such commits (see ``service.needs_max_ts``).  The
-same holds after a merge.
+A region's new leader has no record of the reads that its predecessor served. It must raise
+``max_ts`` to a fresh timestamp from the oracle before it accepts such commits (see
+``service.needs_max_ts``). The same applies after a merge.
 """
 
 from __future__ import annotations
@@ -21,11 +22,11 @@ from splitbrain.cluster.messages.key_errors import LockKind
 from splitbrain.cluster.mvcc.codec import TS_MAX, Lock
 from splitbrain.cluster.mvcc.view import Reader, View
 
-# -- max_ts and locks in memory ----------------------------------------------------------------
+# -- max_ts and in-memory locks ----------------------------------------------------------------
 
 
 class ConcurrencyManager:
-    """One for all regions that a store leads; it changes while requests are decided."""
+    """The ``max_ts`` and in-memory locks that are shared by all regions that a store leads."""
 
     def __init__(self) -> None:
         self.max_ts = 0
@@ -35,29 +36,29 @@ class ConcurrencyManager:
         return len(self._locks)
 
     def raise_max_ts(self, timestamp: int) -> None:
-        """Record a read at ``timestamp``; reads of the newest version (``TS_MAX``) do not count."""
+        """Record a read at ``timestamp``. Reads of the newest version (``TS_MAX``) are ignored."""
         if self.max_ts < timestamp != TS_MAX:
             self.max_ts = timestamp
 
     def hold(self, locks: Iterable[tuple[bytes, Lock]]) -> None:
-        """Show these locks to readers; called in the same callback that has decided them."""
+        """Make these locks visible to readers. Must be called in the callback that decided them."""
         for key, lock in locks:
-            assert key not in self._locks, "a key with a lock in memory was not latched"
+            assert key not in self._locks, "a key with an in-memory lock was not latched"
             self._locks[key] = lock
 
     def release(self, locks: Iterable[tuple[bytes, Lock]]) -> None:
-        """Remove locks that are applied, or will never be applied here; unknown locks are ignored."""
+        """Remove locks that have been applied or abandoned. Unknown locks are ignored."""
         for key, lock in locks:
             if self._locks.get(key) is lock:
                 del self._locks[key]
 
     def get(self, key: bytes) -> Lock | None:
-        """The lock in memory at the encoded ``key``."""
+        """Return the in-memory lock on the encoded ``key``, if any."""
         lock: Lock | None = self._locks.get(key)
         return lock
 
     def locks(self, start: bytes = b"", end: bytes = b"") -> Iterator[tuple[bytes, Lock]]:
-        """Locks in memory in [start, end), by encoded key, in order; empty ``end``: unbounded."""
+        """Yield the in-memory locks in [start, end) in key order. An empty ``end`` is unbounded."""
         if self._locks:
             for key in self._locks.irange(start, end or None, inclusive=(True, False)):
                 yield key, self._locks[key]
@@ -70,18 +71,19 @@ def safe_ts(
     start: bytes = b"",
     end: bytes = b"",
 ) -> int:
-    """The largest version, up to ``timestamp``, at which the content of ``reader`` is final.
+    """Return the highest version, up to ``timestamp``, at which the content of ``reader`` is final.
 
-    It may be read without the leader.  The leader of a region determines it now and then:
+    Replicas can serve reads up to that version without contacting the leader. A region's leader
+    computes it periodically:
 
-    1. it takes a timestamp of the oracle;
-    2. it raises ``max_ts`` to that timestamp, so that no store chooses a smaller commit timestamp;
-    3. the result is that timestamp, or a smaller one that is below all existing locks;
-    4. it proves that it is still the leader;
-    5. it sends the result with its applied index.
+    1. It obtains a timestamp from the oracle.
+    2. It raises ``max_ts`` to that timestamp, so that no later commit is assigned a lower one.
+    3. It lowers the timestamp, if necessary, to below all existing locks.
+    4. It confirms that it is still the leader.
+    5. It sends the result to the replicas, together with its applied index.
 
-    A replica that has applied that index may serve reads of versions up to the result: a transaction
-    that locks a key later also commits later.
+    A replica that has applied that index may serve reads of versions up to the result, because a
+    transaction that locks a key later also commits later.
 
         >>> from splitbrain.cluster.messages.txn import Mutation, MutationKind, Prewrite
         >>> from splitbrain.cluster.mvcc.service import Mvcc
@@ -92,11 +94,11 @@ def safe_ts(
         >>> safe_ts(state, memory, 20), state.apply(decision.writes), safe_ts(state, memory, 30)
         (20, None, 9)
 
-    ``reader`` has the stored keys of [start, end), and ``memory`` may have locks on them.
+    ``reader`` holds the stored keys in [start, end), and ``memory`` may hold locks on them.
 
-    The result is below the start_ts of each lock, as a reader at or above it would meet the lock.
-    Pessimistic locks do not count: their keys are prewritten later, and get their commit timestamps
-    after that.  The time is linear in the number of locks in the region.
+    The result is below the start_ts of every lock, because a lock blocks readers at or above its
+    start_ts. Pessimistic locks are ignored, because their keys are prewritten later and only then
+    get a commit timestamp. The running time is linear in the number of locks in the region.
     """
     memory.raise_max_ts(timestamp)
     start_timestamps = [lock.start_ts for _, lock in memory.locks(start, end)]
@@ -112,11 +114,11 @@ def safe_ts(
 
 
 class Latches:
-    """Queues by key; the store gives each request an id.
+    """Per-key FIFO queues of requests, which the store identifies by integer ids.
 
-    A request joins the queues of all its keys in one step, and begins when it is first in each of them.
-    Queues are first come, first served.  Of two requests with common keys, one is ahead of the other in
-    *all* common queues, so there are no deadlocks.
+    A request joins the queues of all its keys in one step, and starts when it is at the head of
+    every one. If two requests share keys, the same request is ahead in *all* shared queues, so
+    deadlock is impossible.
 
     >>> latches = Latches()
     >>> latches.acquire(1, (b"a", b"b")), latches.acquire(2, (b"b", b"c")), latches.acquire(3, (b"c",))
@@ -136,9 +138,9 @@ class Latches:
         return len(self._keys)
 
     def acquire(self, request_id: int, keys: tuple[bytes, ...]) -> bool:
-        """Join the queues of ``keys`` (no duplicates); whether the request has all latches at once."""
+        """Join the queues of the distinct ``keys``. Return whether the request can start now."""
         assert request_id not in self._keys, (
-            f"request {request_id} has its latches, or waits for them"
+            f"request {request_id} already holds or is waiting for latches"
         )
         self._keys[request_id] = keys
         missing_count = 0
@@ -160,7 +162,9 @@ class Latches:
             if was_first:
                 queue.popleft()
             else:
-                assert was_waiting, "a latch was held behind another"
+                assert was_waiting, (
+                    "a request held a latch without being at the head of its queue"
+                )
                 queue.remove(request_id)
             if not queue:
                 del self._queues[key]
@@ -169,7 +173,7 @@ class Latches:
         return tuple(ready_requests)
 
     def _grant_one(self, request_id: int) -> bool:
-        """Count one more latch of the request, and return whether it has all of them."""
+        """Grant one more latch to the request, and return whether it now holds all of them."""
         missing_count = self._missing_counts[request_id] - 1
         if missing_count:
             self._missing_counts[request_id] = missing_count

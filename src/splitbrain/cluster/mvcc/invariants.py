@@ -1,24 +1,25 @@
-"""Invariants of transactions over all regions; see :mod:`splitbrain.env.coverage`.
+"""Transaction invariants across all regions. See :mod:`splitbrain.env.coverage`.
 
-The simulator has a :class:`Database`, which gets every write as soon as the first replica has applied
-it, as if there were one store that never fails.  Each reply and each decision of the real stores is
-compared with it:
+The simulator keeps a reference :class:`Database`, which behaves like a single store that never
+fails. It receives every write as soon as the first replica has applied it. Each reply and decision
+of the real stores is checked against it:
 
-- A snapshot read returns the newest version up to its timestamp, and no later commit changes that.  It
-  ignores no lock of a transaction that is committed at or below that timestamp.  It is refused if
-  garbage collection may have removed the version.
-- If a store chooses a commit timestamp, it is above all reads of the region.  It does not change, as
-  the client knows it.
-- A transaction has one outcome, the one that its client learns: the same commit timestamp at all its
-  keys, or no commit at any key.
-- No other transaction replaces its locks, or commits a key between its snapshot and its commit, or
-  after its client has locked the key.
-- No client learns an outcome, and no lock is resolved, before the outcome is decided: by the primary's
-  record or, for an async commit, by the locks of all keys.
-- The GC safe point does not pass a commit that has a lock left, as its record could then be collected.
+- A snapshot read returns the newest version up to its timestamp, and no later commit changes that
+  result. The read never skips the lock of a transaction that committed at or below its timestamp.
+  It is rejected if garbage collection may have removed the version.
+- A commit timestamp that a store chooses is above all reads of the region. It never changes
+  afterwards, because it has been returned to the client.
+- A transaction has a single outcome, which is the one reported to its client. Either all its keys
+  are committed at the same timestamp, or none is.
+- No other transaction replaces a transaction's locks. None commits one of its keys between its
+  snapshot and its commit, or after its client has locked the key.
+- No outcome is reported and no lock is resolved until the outcome is decided. The primary's record
+  decides it or, for an async commit, the locks on all keys.
+- The GC safe point never passes a commit that still has a lock, because the commit record could
+  then be collected.
 
-Stores and clients report to it with the functions ``note_*``.  Outside simulation, these return at
-once.
+Stores and clients report events through the ``note_*`` functions, which do nothing outside
+simulation.
 """
 
 from __future__ import annotations
@@ -64,54 +65,61 @@ from splitbrain.env.coverage import Agreement, Condition, watched
 
 OUTCOME = Agreement(
     "two-outcomes",
-    "transaction {} is committed at one key, and at another rolled back or committed at another "
-    "timestamp",
+    "transaction {} is committed on one key, but is rolled back or committed at a different "
+    "timestamp on another",
 )
 LATE_COMMIT = Condition(
-    "late-commit", "a key is committed at timestamp {}, at which it has been read before"
+    "late-commit",
+    "a key is committed at timestamp {} after it has been read at that timestamp or a later one",
 )
 MISSED_COMMIT = Condition(
-    "missed-commit", "a read at timestamp {} does not return the newest version up to then"
+    "missed-commit",
+    "a read at timestamp {} does not return the newest version as of that timestamp",
 )
 PASSED_COMMIT = Condition(
     "passed-commit",
-    "a read passes a lock of transaction {}, which was committed before the read's timestamp",
+    "a read skips a lock of transaction {}, which committed before the read's timestamp",
 )
 COLLECTED_READ = Condition(
-    "collected-read", "a read at timestamp {} is answered, though its versions may be collected"
+    "collected-read",
+    "a read at timestamp {} is served although its versions may have been garbage collected",
 )
 UNKNOWN_READS = Condition(
     "unknown-reads",
-    "the leader of region {} may choose commit timestamps, though it does not know of all reads",
+    "the leader of region {} can choose commit timestamps although its max_ts is below an "
+    "earlier read",
 )
 UNSAFE_COMMIT_TIMESTAMP = Condition(
     "unsafe-commit-timestamp",
-    "transaction {} may commit at or below a timestamp at which its region has been read before",
+    "transaction {} can commit at or below a timestamp at which its region has already been "
+    "read",
 )
 CHANGED_COMMIT_TIMESTAMP = Condition(
     "changed-commit-timestamp",
-    "transaction {} may commit at another timestamp than its client was told",
+    "transaction {} can commit at a different timestamp than was reported to its client",
 )
 UNDECIDED_RESOLUTION = Condition(
-    "undecided-resolution", "a lock of transaction {} is resolved before the outcome is decided"
+    "undecided-resolution",
+    "a lock of transaction {} is resolved before the transaction's outcome is decided",
 )
 EARLY_COLLECTION = Condition(
     "early-collection",
-    "the safe point passes the commit of transaction {}, of which a lock is left",
+    "the GC safe point passes the commit of transaction {}, which still has a lock",
 )
 OUTDATED_READ = Condition(
     "outdated-read",
-    "serializable transaction {} commits, though what it has read was overwritten before",
+    "serializable transaction {} commits although a value that it read has been overwritten",
 )
 UNSAFE_TIMESTAMP = Condition(
     "unsafe-timestamp",
-    "region {} commits at or below the timestamp that it has declared safe for stale reads",
+    "region {} commits at or below the timestamp that it declared safe for stale reads",
 )
 UNSAFE_PASS = Condition(
     "unsafe-pass",
-    "somebody may read past a lock of transaction {}, which can still commit below that read",
+    "a reader is allowed to skip a lock of transaction {}, which can still commit below the "
+    "reader's timestamp",
 )
-STOLEN_LOCK = Condition("stolen-lock", "transaction {} takes the place of another's lock")
+STOLEN_LOCK = Condition("stolen-lock", "transaction {} overwrites another transaction's lock")
 MISSED_CONFLICT = Condition(
     "missed-conflict", "transaction {} overwrites a version that is newer than its snapshot"
 )
@@ -120,11 +128,11 @@ MISSING_VALUE = Condition("missing-value", "transaction {} is committed without 
 _CHANGING = (LockKind.PUT, LockKind.DELETE)
 _UNDECIDED = (Action.LOCK_NOT_EXIST_DO_NOTHING, Action.TTL_EXPIRE_PESSIMISTIC_ROLLBACK)
 Range: TypeAlias = tuple[int, int]
-"""A region's id and version; the version changes with the range."""
+"""A region's id and version. The version changes whenever the range does."""
 
 
 class Database:
-    """The content of all regions together; stores and clients report to it with ``note_*``."""
+    """The combined content of all regions, which the ``note_*`` functions keep up to date."""
 
     __slots__ = (
         "commits",
@@ -149,44 +157,44 @@ class Database:
 
     def __init__(self) -> None:
         self.versions: dict[bytes, list[tuple[int, bool]]] = {}
-        """By key, in order: the commit timestamps of puts and deletes, and whether each is a put."""
+        """Each key's puts and deletes, as sorted (commit timestamp, is a put) pairs."""
         self.keys: list[bytes] = []
         """The keys of ``versions``, in order."""
         self.max_read_ts: dict[bytes, int] = {}
-        """By key: the highest timestamp of a snapshot read."""
+        """The highest timestamp at which each key has been read."""
         self.locks: dict[bytes, Lock] = {}
         self.for_update_ts: dict[tuple[int, bytes], int] = {}
-        """By start timestamp and key: the timestamp at which a client has locked and read the key."""
+        """The timestamp at which a client locked and read a key, by (start timestamp, key)."""
         self.commits: dict[int, int] = {}
-        """By start timestamp: the commit timestamp."""
+        """The commit timestamp of each transaction, by start timestamp."""
         self.rolled_back: dict[int, set[bytes]] = {}
-        """By start timestamp: the keys with a rollback record."""
+        """The keys that have a rollback record, by start timestamp."""
         self.prewritten: dict[int, set[bytes]] = {}
-        """By start timestamp of an async commit: the keys that were prewritten."""
+        """The prewritten keys of each async commit, by start timestamp."""
         self.secondaries: dict[int, frozenset[bytes]] = {}
-        """By start timestamp of an async commit: the secondaries that its primary names."""
+        """The secondary keys listed in each async commit's primary lock, by start timestamp."""
         self.two_phase: set[int] = set()
-        """The start timestamps of transactions with a key that was prewritten for two phases."""
+        """The start timestamps of transactions that prewrote a key for two-phase commit."""
         self.expelled: set[tuple[int, bytes]] = set()
-        """(start timestamp, key) of writes that were removed from a group before its commit."""
+        """The (start timestamp, key) of each write that was excluded from a group commit."""
         self.values: set[bytes] = set()
         """The stored keys of long values."""
         self.read_keys: dict[int, list[bytes]] = {}
-        """By timestamp: the keys that were read at it.  It is the start timestamp of a transaction."""
+        """The keys that each transaction has read, by start timestamp."""
         self.scanned_ranges: dict[int, list[tuple[bytes, bytes]]] = {}
-        """By timestamp: the ranges that were scanned at it."""
+        """The ranges that each transaction has scanned, by start timestamp."""
         self.read_only_versions: set[int] = set()
-        """Timestamps at which read-only transactions have also read."""
+        """Timestamps at which a read-only transaction has also read."""
         self.commits_by_region: dict[Range, list[tuple[int, int]]] = {}
-        """By region: the log index and the commit timestamp of each commit record."""
+        """The log index and commit timestamp of each commit record, by region."""
         self.safe_ts: dict[Range, tuple[int, int]] = {}
-        """By region: the newest safe timestamp, and the log index from which it holds."""
+        """Each region's newest safe timestamp, and the log index from which it is valid."""
         self.safe_point = 0
 
     # -- writes ----------------------------------------------------------------------------------
 
     def apply(self, writes: Collection[Write], region: Range = (0, 0), index: int = 0) -> None:
-        """A replica applies these writes, at this index of the region's log, before any other one."""
+        """Record the writes at ``index`` of the region's log when the first replica applies them."""
         unlocked: dict[bytes, Lock] = {}
         log_position = region, index
         for column, stored, value in writes:
@@ -218,7 +226,7 @@ class Database:
         unlocked: Mapping[bytes, Lock],
         log_position: tuple[Range, int],
     ) -> int:
-        """Add a record; the start timestamp of its transaction if this commits it, else 0."""
+        """Add a record. Return its start timestamp if it is a commit record, and 0 otherwise."""
         start_ts = record.start_ts
         if record.kind is WriteKind.ROLLBACK:
             self.rolled_back.setdefault(start_ts, set()).add(key)
@@ -236,7 +244,7 @@ class Database:
         is_put = record.kind is WriteKind.PUT
         position = bisect_left(versions, (commit_ts, is_put))
         if versions[position : position + 1] == [(commit_ts, is_put)]:
-            return start_ts  # written again, only to change a flag
+            return start_ts  # rewritten only to set a flag
         region, index = log_position
         safe_ts, safe_index = self.safe_ts.get(region, (0, 0))
         UNSAFE_TIMESTAMP.unless(commit_ts > safe_ts or index <= safe_index, (region[0],))
@@ -273,14 +281,14 @@ class Database:
                 self.secondaries[lock.start_ts] = frozenset(map(encode_key, lock.secondaries))
 
     def drop_range(self, start: bytes, end: bytes) -> None:
-        """A replica drops all data of the range."""
+        """Record that a replica has deleted all data in the range."""
         for table in (self.versions, self.max_read_ts, self.locks):
             for key in [key for key in table if start <= key and (not end or key < end)]:
                 del table[key]
         self.keys = sorted(self.versions)
 
     def _keys_between(self, start: bytes, end: bytes) -> Sequence[bytes]:
-        """The keys of [start, end) that have versions; empty ``end``: unbounded."""
+        """Return the keys in [start, end) that have versions. An empty ``end`` is unbounded."""
         end_position = bisect_left(self.keys, end) if end else len(self.keys)
         return self.keys[bisect_left(self.keys, start) : end_position]
 
@@ -289,10 +297,10 @@ class Database:
     def read(
         self, key: bytes, read_ts: int, commit_ts: int, *, may_commit: bool = False
     ) -> None:
-        """A snapshot read at ``read_ts`` has returned the version of ``commit_ts``; 0: none.
+        """Check a snapshot read at ``read_ts`` that returned the version at ``commit_ts`` (0: none).
 
-        ``may_commit``: the reader itself may commit at ``read_ts``, or has done so since it sent the
-        request.
+        ``may_commit`` is true if the reader itself may commit at ``read_ts``, or has done so since
+        it sent the request.
         """
         MISSED_COMMIT.unless(commit_ts == self._visible_commit_ts(key, read_ts), (read_ts,))
         lock = self.locks.get(key)
@@ -303,13 +311,13 @@ class Database:
         self.read_keys.setdefault(read_ts, []).append(key)
 
     def choose_commit_ts(self, region: Region, locks: Iterable[Lock]) -> None:
-        """The region's leader has chosen the lowest commit timestamps of these locks."""
+        """Check the ``min_commit_ts`` that the region's leader has chosen for these locks."""
         max_read_ts = self._region_max_read_ts(region)
         for lock in locks:
             UNSAFE_COMMIT_TIMESTAMP.unless(lock.min_commit_ts > max_read_ts, (lock.start_ts,))
 
     def check_max_ts(self, region: Region, max_ts: int) -> None:
-        """The region's leader assumes that no read had a higher timestamp than ``max_ts``."""
+        """Check that no read of the region had a timestamp above the leader's ``max_ts``."""
         UNKNOWN_READS.unless(max_ts >= self._region_max_read_ts(region), (region.id,))
 
     def _region_max_read_ts(self, region: Region) -> int:
@@ -319,10 +327,10 @@ class Database:
         )
 
     def commit_serializable(self, start_ts: int, commit_ts: int) -> None:
-        """A serializable transaction commits: everything that it has read must still be the newest.
+        """Check that nothing a serializable transaction has read was overwritten before its commit.
 
-        Stores know a reader only by its timestamp.  So a timestamp that others also read at is not
-        checked.
+        Stores identify a reader only by its timestamp, so the check is skipped if other
+        transactions also read at that timestamp.
         """
         keys = set(self.read_keys.pop(start_ts, ()))
         for start, end in self.scanned_ranges.pop(start_ts, ()):
@@ -335,14 +343,14 @@ class Database:
             OUTDATED_READ.unless(unchanged, (start_ts,))
 
     def _visible_commit_ts(self, key: bytes, read_ts: int) -> int:
-        """The commit timestamp of the version that a read at ``read_ts`` returns; 0: there is none."""
+        """Return the commit timestamp of the version visible at ``read_ts``, or 0 if there is none."""
         versions = self.versions.get(key, ())
         position = bisect_right(versions, (read_ts, True))
         commit_ts, is_put = versions[position - 1] if position else (0, False)
         return commit_ts if is_put else 0
 
     def declare_safe_ts(self, region: Range, index: int, safe_ts: int) -> None:
-        """A replica assumes that no entry above ``index`` commits at or below ``safe_ts``."""
+        """Check that no entry above ``index`` commits at or below ``safe_ts``, as a replica assumes."""
         for entry_index, commit_ts in reversed(self.commits_by_region.get(region, ())):
             if entry_index <= index:
                 break
@@ -353,9 +361,9 @@ class Database:
     def scan(
         self, request: Scan, region: Region, returned: Collection[bytes]
     ) -> Iterator[bytes]:
-        """The keys in the range that a scan has read, as far as they have versions.
+        """Record a scan, and return the keys with versions in the range that it covered.
 
-        The scan ends before its bound if it has reached its limit.
+        A scan that reaches its limit covers only part of the requested range.
         """
         start, end = encode_bound(request.start), encode_bound(request.end)
         if request.reverse:
@@ -373,7 +381,7 @@ class Database:
     # -- decisions -------------------------------------------------------------------------------
 
     def resolve_locks(self, request: ResolveLock, keys: Iterable[bytes]) -> None:
-        """A leader is about to resolve the locks at these encoded keys."""
+        """Check that the outcome is decided before a leader resolves the locks on these keys."""
         outcomes = commit_ts_by_txn(request)
         for key in keys:
             lock = self.locks.get(key)
@@ -385,7 +393,7 @@ class Database:
                 UNDECIDED_RESOLUTION.unless(decided, (start_ts,))
 
     def answer_status(self, request: CheckTxnStatus, reply: CheckTxnStatusReply) -> None:
-        """A client that has met a lock of a transaction learns the transaction's status."""
+        """Check the transaction status that is returned to a client blocked by a lock."""
         start_ts, caller_ts = request.lock_ts, request.caller_start_ts
         key = encode_key(request.primary)
         if reply.action is Action.MIN_COMMIT_TS_PUSHED and caller_ts < TS_MAX:
@@ -402,10 +410,10 @@ class Database:
     def answer_secondaries(
         self, request: CheckSecondaryLocks, reply: CheckSecondaryLocksReply
     ) -> None:
-        """A client learns the status of secondaries of an async commit."""
+        """Check the status that is returned for the secondary keys of an async commit."""
         start_ts, keys = request.start_ts, set(map(encode_key, request.keys))
         if len(reply.locks) == len(keys):
-            # A lock of another commit path decides nothing: the client checks the primary again.
+            # A lock from another commit path decides nothing, so the client rechecks the primary.
             prewritten = {encode_key(lock.key) for lock in reply.locks if lock.use_async_commit}
             decided = prewritten <= self.prewritten.get(start_ts, set())
         elif reply.commit_ts:
@@ -422,13 +430,13 @@ class Database:
             secondaries = self.secondaries.get(start_ts)
             return secondaries is not None and secondaries <= self.prewritten[start_ts]
         rolled_back = self.rolled_back.get(start_ts, ())
-        # Of an async commit, some keys may have been prewritten for two phases.
+        # Some keys of an async commit may have fallen back to two-phase commit.
         if lock.use_async_commit or start_ts in self.secondaries:
             return bool(rolled_back)
         return encode_key(lock.primary) in rolled_back
 
     def advance_safe_point(self, safe_point: int) -> None:
-        """Records up to the safe point may be collected from now on."""
+        """Record a new safe point, up to which records may be garbage collected."""
         if safe_point <= self.safe_point:
             return
         self.safe_point = safe_point
@@ -443,13 +451,13 @@ class Database:
 
 
 def _database() -> Database | None:
-    """The database of the current simulation; None outside simulation."""
+    """Return the current simulation's database, or None outside simulation."""
     visits = watched()
     return None if visits is None else visits.shared("database", Database)
 
 
 def note_outcome(start_ts: int, commit_ts: int, *, serializable: bool = False) -> None:
-    """A client tells its user that a transaction is committed, or (0) that it never will be."""
+    """Record the outcome that a client reports: committed, or aborted if ``commit_ts`` is 0."""
     visits, database = watched(), _database()
     if visits is not None and database is not None:
         node, visits.node = visits.node, "its client"
@@ -460,21 +468,21 @@ def note_outcome(start_ts: int, commit_ts: int, *, serializable: bool = False) -
 
 
 def note_version(version: int) -> None:
-    """A client begins a read-only transaction at a version that it has chosen."""
+    """Record that a client starts a read-only transaction at an explicit version."""
     database = _database()
     if database is not None:
         database.read_only_versions.add(version)
 
 
 def note_writes(writes: Collection[Write], region: Range, index: int) -> None:
-    """A replica applies these writes, at this index of the region's log, before any other one."""
+    """Record the writes at ``index`` of the region's log when the first replica applies them."""
     database = _database()
     if database is not None:
         database.apply(writes, region, index)
 
 
 def note_safe_ts(update: SafeTs) -> None:
-    """A replica, such as the leader, assumes that all versions up to a timestamp are final."""
+    """Record that a replica treats all versions up to a safe timestamp as final."""
     database = _database()
     if database is not None:
         database.declare_safe_ts(
@@ -483,14 +491,14 @@ def note_safe_ts(update: SafeTs) -> None:
 
 
 def note_dropped(start: bytes, end: bytes) -> None:
-    """A replica drops the range."""
+    """Record that a replica has deleted the range."""
     database = _database()
     if database is not None:
         database.drop_range(start, end)
 
 
 def note_decision(request: object, keys: Iterable[bytes]) -> None:
-    """A leader is about to decide a request for these keys."""
+    """Record that a leader is about to decide a request for these keys."""
     if not isinstance(request, ResolveLock | Cleanup):
         return
     database = _database()
@@ -503,21 +511,21 @@ def note_decision(request: object, keys: Iterable[bytes]) -> None:
 
 
 def note_max_ts(region: Region, max_ts: int) -> None:
-    """The region's leader begins to choose commit timestamps, or has got a new range."""
+    """Check ``max_ts`` when a leader starts choosing commit timestamps, or its range changes."""
     database = _database()
     if database is not None:
         database.check_max_ts(region, max_ts)
 
 
 def note_memory_locks(memory_locks: Iterable[tuple[bytes, Lock]], region: Region) -> None:
-    """A leader has chosen the commit timestamp of these locks, and keeps them in memory."""
+    """Check the commit timestamps that a leader has chosen for these in-memory locks."""
     database = _database()
     if database is not None:
         database.choose_commit_ts(region, [lock for _, lock in memory_locks])
 
 
 def note_status(request: object, reply: object) -> None:
-    """A leader sends a reply; only the status of other transactions counts."""
+    """Check a leader's reply if it reports the status of another transaction."""
     if not isinstance(request, CheckTxnStatus | CheckSecondaryLocks):
         return
     database = _database()
@@ -532,16 +540,16 @@ def note_status(request: object, reply: object) -> None:
 
 
 def note_safe_point(safe_point: int) -> None:
-    """A store learns the GC safe point."""
+    """Record that a store has received the GC safe point."""
     database = _database()
     if database is not None:
         database.advance_safe_point(safe_point)
 
 
 def note_read(request: object, reply: object, region: Region, safe_point: int) -> None:
-    """A replica of the region answers a request; only snapshot reads count.
+    """Check a replica's reply if it is the result of a snapshot read.
 
-    ``safe_point``: it may have collected garbage up to this timestamp.
+    The replica may have collected garbage up to ``safe_point``.
     """
     if not isinstance(request, Get | BatchGet | Scan):
         return

@@ -1,20 +1,20 @@
-"""What a region must refuse after garbage collection up to its safe point.
+"""The requests that a region must reject after garbage collection up to its safe point.
 
-At a safe point S, all records with a commit timestamp up to S may be missing, except the versions
-that a read at S returns.  So
+At safe point S, any record with a commit timestamp up to S may be missing, except for the versions
+that a read at S returns. This has four consequences:
 
-- reads below S are refused: they could miss versions;
-- transactions that began at or below S get no locks.  The records that would reject a very late
-  prewrite (a rollback record, or that of an earlier commit) may be collected;
-- a commit that meets neither lock nor record has an unknown outcome: the transaction may have been
-  committed before, and collected;
-- rollback records at or below S are not written.  They are garbage from the start, and on a replica
-  that has collected less they could hide another record with the same timestamp.  The safe point,
-  which is replicated with the decision, rejects late prewrites instead.
+- Reads below S are rejected, because they could miss versions.
+- Transactions that started at or below S cannot take locks. The rollback or commit record that
+  would reject a very late prewrite may have been collected.
+- A commit that finds neither a lock nor a record has an unknown outcome. The transaction may have
+  committed earlier, and its record may have been collected.
+- Rollback records at or below S are not written. They would be garbage immediately, and on a
+  replica that has collected less they could overwrite another record with the same timestamp. Late
+  prewrites are instead rejected by the safe point, which is replicated with the decision.
 
-Such requests are refused with TiKV's ``abort``, and a text that our client recognizes:
-:func:`is_collected`.  (TiKV itself does not refuse them; it assumes that no request is older than ten
-minutes.)
+These requests fail with TiKV's ``abort`` error, with a message that the minitikv client recognizes
+through :func:`is_collected`. TiKV itself does not reject them, because it assumes that no request
+is more than ten minutes old.
 
     >>> below_safe_point(Get(b"k", version=9), 10), below_safe_point(Get(b"k", version=10), 10)
     (True, False)
@@ -52,14 +52,14 @@ def collected_error(safe_point: int) -> Abort:
 
 
 def is_collected(error: object) -> bool:
-    """Whether a key error says that records may be collected."""
+    """Return whether a key error reports that records may have been garbage collected."""
     return isinstance(error, Abort) and error.reason.startswith(_PREFIX)
 
 
 def below_safe_point(request: object, safe_point: int) -> bool:
-    """Whether the version of a read may be collected.
+    """Return whether a read's version may have been garbage collected.
 
-    The newest version at or below the safe point is kept, so a read at the safe point itself is
+    The newest version at or below the safe point is kept, so a read at exactly the safe point is
     served.
     """
     if not isinstance(request, Get | BatchGet | Scan):
@@ -71,7 +71,7 @@ def below_safe_point(request: object, safe_point: int) -> bool:
 
 
 def old_txn_reply(request: object, safe_point: int) -> TxnAnswer | None:
-    """The reply to a lock request if its transaction began at or below the safe point; else None."""
+    """Return the error reply for a lock request that started at or below the safe point, or None."""
     if not isinstance(request, Prewrite | PessimisticLock) or request.start_ts > safe_point:
         return None
     coverage.WRITE_BELOW_SAFE_POINT.reached()
@@ -84,9 +84,10 @@ def old_txn_reply(request: object, safe_point: int) -> TxnAnswer | None:
 def drop_late_rollbacks(
     request: object, decision: Decision, safe_point: int
 ) -> tuple[Decision, bool]:
-    """The decision without late rollback records, and whether the entry must carry the safe point.
+    """Remove rollback records at or below the safe point from a decision.
 
-    It must if such a record was left out, because the safe point replaces it; even if no writes remain.
+    Return the new decision, and whether its log entry must carry the safe point. That is required
+    if a record was removed, even if no writes remain, because the safe point replaces the record.
     """
     reply = decision.reply
     if (

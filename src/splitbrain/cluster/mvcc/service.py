@@ -1,6 +1,6 @@
-"""Percolator's rules for all transactional requests; :mod:`.view` has the contract with a store.
+"""Percolator's rules for all transactional requests. :mod:`.view` defines the interface to a store.
 
-An example of a transaction: it prewrites its key, gets a commit timestamp, and commits.
+In this example, a transaction prewrites its key, gets a commit timestamp, and commits:
 
     >>> from splitbrain.cluster.messages.txn import Mutation, MutationKind
     >>> from splitbrain.cluster.storage.columns import Columns
@@ -18,8 +18,8 @@ An example of a transaction: it prewrites its key, gets a commit timestamp, and 
     >>> [mvcc.read(Get(b"k", version=ts), state, memory).value for ts in (11, 12)]
     [None, b'v']
 
-:class:`Mvcc` has a section for each request, in the order of a transaction's life.  A rule that a
-seeded bug breaks is a method of its own, which the bug's subclass overrides.
+:class:`Mvcc` has one section per request, in the order in which a transaction uses them. Each rule
+that a seeded bug breaks is a separate method, which the bug's subclass overrides.
 """
 
 from __future__ import annotations
@@ -117,7 +117,7 @@ from splitbrain.cluster.storage.columns import Column, Columns, Write
 ReadRequest: TypeAlias = Get | BatchGet | Scan | ScanLock
 ReadReply: TypeAlias = GetReply | BatchGetReply | ScanReply | ScanLockReply
 READS = (Get, BatchGet, Scan, ScanLock)
-"""Requests for ``read``; all others are for ``decide``."""
+"""The requests that ``read`` handles. ``decide`` handles all others."""
 
 WriteRequest: TypeAlias = (
     Prewrite
@@ -148,7 +148,7 @@ CONFLICT_PLACES = {
     ConflictReason.LAZY_UNIQUENESS_CHECK: coverage.LAZY_CONFLICT,
 }
 NON_BLOCKING_KINDS = frozenset({LockKind.LOCK, LockKind.PESSIMISTIC})
-"""Locks that never block a reader, or not before their key is prewritten."""
+"""The kinds of lock that do not block readers."""
 
 
 class CommitPath(enum.Enum):
@@ -160,15 +160,15 @@ class CommitPath(enum.Enum):
 
 
 class PrewriteState(msgspec.Struct, gc=False):
-    """The state of one Prewrite request.
+    """The working state of one Prewrite request.
 
     Attributes:
-        path: how the transaction will be committed; it may fall back to two phases.
-        commit_ts: the largest min_commit_ts so far; in two phases 0.
-        locks: the locks to be written, in order.
-        values: the long values to be written.
-        blocked: locks of other transactions.
-        assertion: the first failed assertion; reported if there is no other error.
+        path: how the transaction will be committed. It may fall back to two phases.
+        commit_ts: the highest min_commit_ts so far, or 0 in a two-phase commit.
+        locks: the locks to write, in order.
+        values: the long values to write.
+        blocked: the conflicting locks of other transactions.
+        assertion: the first failed assertion, which is reported if there is no other error.
     """
 
     request: Prewrite
@@ -182,7 +182,7 @@ class PrewriteState(msgspec.Struct, gc=False):
     assertion: Refused | None = None
 
     def fall_back(self) -> None:
-        """Use two phases from now on, also for the locks that are already chosen."""
+        """Switch to two-phase commit, including for the keys that were already processed."""
         self.path, self.commit_ts = CommitPath.TWO_PHASES, 0
 
 
@@ -197,7 +197,7 @@ class AlreadyCommitted(Exception):
 class CollectionStep(NamedTuple):
     """One step of garbage collection: apply ``writes`` to this replica, then continue at ``resume``.
 
-    ``resume`` is an encoded bound; None: all keys are done.
+    ``resume`` is an encoded bound, or None if all keys have been processed.
     """
 
     writes: tuple[Write, ...]
@@ -205,18 +205,18 @@ class CollectionStep(NamedTuple):
 
 
 class Mvcc:
-    """All transactional rules.  Stateless: one instance serves any number of regions."""
+    """The transaction rules. The class is stateless, so one instance can serve many regions."""
 
     def probes(self) -> Mapping[str, int]:
-        """How often the changed path of each seeded bug ran; correct rules have none."""
+        """Return how often each seeded bug's changed code ran. Empty for the correct rules."""
         return {}
 
     def keys_of(self, request: WriteRequest, reader: Reader) -> tuple[bytes, ...]:
-        """The user keys to latch before ``decide``; sorted, without duplicates.
+        """Return the sorted, distinct user keys that must be latched before ``decide``.
 
-        ResolveLock and PessimisticRollback without keys apply to all locks of a transaction in the
-        region, which are found here.  They do not affect locks that are written while the request
-        waits for its latches.
+        A ResolveLock or PessimisticRollback without keys applies to all of a transaction's locks in
+        the region, and this method finds them. Locks that are written while the request waits for
+        its latches are not affected.
         """
         match request:
             case Prewrite():
@@ -251,7 +251,7 @@ class Mvcc:
         memory: ConcurrencyManager,
         keys: tuple[bytes, ...],
     ) -> Decision:
-        """Decide a request whose ``keys``, from ``keys_of``, are latched."""
+        """Decide a request. The caller must hold the latches for ``keys``, from ``keys_of``."""
         draft = Draft(reader)
         reply: TxnAnswer
         try:
@@ -287,12 +287,12 @@ class Mvcc:
     def _pessimistic_lock(
         self, request: PessimisticLock, draft: Draft, memory: ConcurrencyManager
     ) -> Decision:
-        """Lock keys while the transaction runs, before it has written them.
+        """Lock keys during a transaction, before it writes them.
 
-        The lock guarantees that no other transaction has committed the key after ``for_update_ts``,
-        or will do so.  So the prewrite of a locked key does not check for newer records.  If
-        another transaction holds a lock, the request waits in the store or fails.  If there is a
-        newer record, it fails, and the client retries with a new for_update_ts.
+        The lock guarantees that no other transaction has committed or will commit the key after
+        ``for_update_ts``, so the prewrite of a locked key does not check for newer records. If
+        another transaction holds a lock, the request either waits in the store or fails. If there
+        is a newer record, the request fails, and the client retries with a new for_update_ts.
         """
         needs_values = request.return_values or request.check_existence
         if needs_values or any(absent for _, absent in request.keys):
@@ -325,7 +325,7 @@ class Mvcc:
         return Decision(reply, wait=wait)
 
     def _read_locked(self, draft: Draft, key: bytes, request: PessimisticLock) -> bytes | None:
-        """The value at for_update_ts for the reply, even if an earlier request took the lock."""
+        """Return the value at for_update_ts, even if an earlier request already took the lock."""
         version = draft.visible_put(key, request.for_update_ts)
         if version is None:
             return None
@@ -339,7 +339,7 @@ class Mvcc:
         lock: Lock | None,
         must_be_absent: bool,
     ) -> None:
-        """Lock ``key``; ``lock`` is the lock that this transaction already has there, if any."""
+        """Lock ``key``. ``lock`` is this transaction's existing lock on the key, if any."""
         exists = draft.visible_put(key, request.for_update_ts) is not None
         new_lock = Lock(
             LockKind.PESSIMISTIC,
@@ -353,7 +353,7 @@ class Mvcc:
             if lock.kind is not LockKind.PESSIMISTIC:
                 coverage.LOCK_PREWRITTEN.reached()
                 raise Refused(Abort(f"LockTypeNotMatch: {decode_key(key)!r} is prewritten"))
-            if must_be_absent and exists:  # the earlier lock request did not require that
+            if must_be_absent and exists:  # the earlier request may not have checked this
                 raise Refused(AlreadyExist(decode_key(key)))
             if lock.for_update_ts < request.for_update_ts:
                 coverage.LOCK_RAISED.reached()
@@ -383,7 +383,7 @@ class Mvcc:
     def _pessimistic_rollback(
         self, request: PessimisticRollback, draft: Draft, keys: tuple[bytes, ...]
     ) -> PessimisticRollbackReply:
-        """Remove locks without a rollback record: the transaction may still lock and commit the key."""
+        """Remove locks without writing rollback records, so the keys can be locked again."""
         for key in map(encode_key, keys):
             lock = draft.lock(key)
             if lock is not None and self._rollback_removes(lock, request):
@@ -406,28 +406,29 @@ class Mvcc:
     ) -> Decision:
         """Lock the keys that a transaction writes, and store the values with the locks.
 
-        For each key, in this order:
+        For each key:
 
-        1. check its lock, which may be another transaction's, or the transaction's own (a retry, or a
-           pessimistic lock to be replaced);
-        2. check for conflicts, that is, records newer than the transaction's snapshot;
-        3. check inserts and assertions;
-        4. write the lock.
+        1. Check for an existing lock. It may belong to another transaction, or to this one if the
+           request is a retry or replaces a pessimistic lock.
+        2. Check for conflicts, which are records newer than the transaction's snapshot.
+        3. Check inserts and assertions.
+        4. Write the lock.
 
-        After any error nothing of the request is written.
+        If any key fails, the request writes nothing.
 
-        **Retries.**  A retried prewrite may arrive after its transaction was committed.  It then
-        meets a conflict, another transaction's lock, or no pessimistic lock.  So before any of
-        these errors is returned, the transaction's own commit record is checked.  If it exists, the
-        earlier request has succeeded.
+        **Retries.** A retried prewrite may arrive after its transaction has committed. It then
+        finds a conflict, another transaction's lock, or a missing pessimistic lock. Before
+        returning any of these errors, the store looks for the transaction's own commit record. If
+        there is one, the earlier request succeeded.
 
-        **Commit paths.**  With two phases a commit request follows.  An *async commit* is committed as
-        soon as all its keys are prewritten, at the largest ``min_commit_ts`` of its locks.  A
-        *one-phase* commit writes records instead of locks, all at once.  In both the store chooses the
-        commit timestamp, above every timestamp at which the key may have been read (``max_ts``, see
-        :mod:`.concurrency_manager`).  Sometimes it cannot: the timestamp would be above
-        ``max_commit_ts``, or the transaction's own lock is of another kind.  Then the request falls
-        back to two phases from that key on, and the reply has timestamp 0.
+        **Commit paths.** In a two-phase commit, a Commit request follows. An *async commit* is
+        committed as soon as all its keys are prewritten, at the highest ``min_commit_ts`` of its
+        locks. A *one-phase* commit atomically writes commit records instead of locks. In both cases
+        the store chooses the commit timestamp, which must be above every timestamp at which the key
+        may have been read (``max_ts``, see :mod:`.concurrency_manager`). That is impossible if the
+        timestamp would exceed ``max_commit_ts``, or if the transaction's existing lock is from
+        another commit path. The request then falls back to two phases, and the timestamp in the
+        reply is 0.
         """
         path = CommitPath.ASYNC if request.use_async_commit else CommitPath.TWO_PHASES
         state = PrewriteState(
@@ -450,11 +451,12 @@ class Mvcc:
     def _prewrite_or_committed(
         self, state: PrewriteState, position: int, mutation: Mutation
     ) -> None:
-        """Prewrite one mutation; errors do not count if the transaction is already committed.
+        """Prewrite one mutation, ignoring errors if the transaction is already committed.
 
         Raises:
-            AlreadyCommitted: it is.
-            Refused: any error, except another transaction's lock, which is added to ``state.blocked``.
+            AlreadyCommitted: the transaction has a commit record for this key.
+            Refused: the mutation failed. Another transaction's lock is not raised, but is added to
+                ``state.blocked``.
         """
         key = encode_key(mutation.key)
         try:
@@ -487,7 +489,7 @@ class Mvcc:
         lock = draft.lock(key)
         if lock is not None:
             self._check_lock(request, position, action, key, lock)
-            if lock.kind is not LockKind.PESSIMISTIC:  # a retry: the lock stays as it is
+            if lock.kind is not LockKind.PESSIMISTIC:  # a retry leaves the lock unchanged
                 coverage.PREWRITE_REPEATED.reached()
                 if state.path is CommitPath.ASYNC and lock.use_async_commit:
                     state.commit_ts = max(state.commit_ts, lock.min_commit_ts)
@@ -496,9 +498,10 @@ class Mvcc:
                     state.fall_back()
                 return
         elif action is MUST_BE_LOCKED:
-            # The pessimistic lock was lost, for example with a leader's memory.  The prewrite replaces
-            # it if the key was not written since start_ts.  for_update_ts is no safe limit: an earlier
-            # lock, with a lower for_update_ts, may have been lost, too.
+            # The pessimistic lock was lost, for example because it was only in an earlier leader's
+            # memory. The prewrite can continue if the key has not been written since start_ts.
+            # Comparing with for_update_ts would be unsafe, because an earlier lock with a lower
+            # for_update_ts may also have been lost.
             newest_version = draft.newest_version(key)
             if newest_version is not None and newest_version.commit_ts >= request.start_ts:
                 coverage.LOCK_LOST_WRITTEN.reached()
@@ -521,15 +524,15 @@ class Mvcc:
     def _action(
         self, request: Prewrite, position: int, mutation: Mutation
     ) -> PessimisticAction | None:
-        """The check that a pessimistic transaction requests for the key; None: it is optimistic."""
+        """Return the check requested for this key, or None if the transaction is optimistic."""
         if not request.for_update_ts:
             return None
-        # Too many actions are accepted, as in TiKV: its Rust client sends the actions of all keys,
-        # which are equal, to each region.
+        # Extra actions are accepted, as in TiKV. Its Rust client sends every region the actions for
+        # all keys, which are all equal.
         if len(request.pessimistic_actions) < len(request.mutations):
             raise Refused(Abort("a pessimistic prewrite needs one action for each mutation"))
         if mutation.kind is CHECK_NOT_EXISTS:
-            raise Refused(Abort("CheckNotExists is for optimistic transactions"))
+            raise Refused(Abort("CheckNotExists is only allowed in optimistic transactions"))
         return request.pessimistic_actions[position]
 
     def _check_lock(
@@ -543,9 +546,9 @@ class Mvcc:
         if lock.start_ts != request.start_ts:
             if action is MUST_BE_LOCKED:
                 coverage.LOCK_LOST_TAKEN.reached()
-                raise lock_not_found(key, "another's lock is there")
+                raise lock_not_found(key, "locked by another transaction")
             info = lock_info(key, lock)
-            if request.for_update_ts:  # TTL 0: the client must not wait for that lock
+            if request.for_update_ts:  # a TTL of 0 stops the client from waiting for the lock
                 info = msgspec.structs.replace(info, ttl_ms=0)
             raise Refused(Locked(info))
         if lock.kind is LockKind.PESSIMISTIC:
@@ -565,15 +568,16 @@ class Mvcc:
     ) -> bool:
         """Check for conflicts, and return whether the newest record of ``key`` had to be read.
 
-        Only the newest record counts, of any kind, including rollbacks of other transactions.
+        Only the newest record is checked. It can be of any kind, including another transaction's
+        rollback.
 
         Raises:
-            Refused: there is a conflict, or the key of an insert exists.
+            Refused: there is a conflict, or an inserted key already exists.
         """
         if action is MUST_BE_LOCKED:
-            return False  # the lock has kept other writers away
+            return False  # the lock has excluded other writers
         if action is SKIP_CHECK:
-            if request.context.is_retry:  # the transaction may be committed already
+            if request.context.is_retry:  # the transaction may already be committed
                 for commit_ts, record in draft.versions(key):
                     if commit_ts <= request.for_update_ts:
                         break
@@ -607,7 +611,7 @@ class Mvcc:
     def _check_assertion(
         self, request: Prewrite, draft: Draft, key: bytes, mutation: Mutation, was_read: bool
     ) -> None:
-        """Check the assertion; ``was_read``: the newest record was already read."""
+        """Check the mutation's assertion. ``was_read`` is true if the newest record has been read."""
         level = request.assertion_level
         if mutation.assertion is Assertion.NONE or level is AssertionLevel.OFF:
             return
@@ -626,7 +630,7 @@ class Mvcc:
         key: bytes,
         pessimistic_lock: Lock | None,
     ) -> None:
-        """Add the lock, with TTL and timestamps of the ``pessimistic_lock`` that it replaces."""
+        """Add a lock, carrying over the TTL and timestamps of any ``pessimistic_lock`` it replaces."""
         request = state.request
         kind = LOCK_KIND[mutation.kind]
         lock = Lock(
@@ -677,11 +681,11 @@ class Mvcc:
         return msgspec.structs.replace(lock, use_async_commit=True, secondaries=secondaries)
 
     def _max_read_ts(self, memory: ConcurrencyManager) -> int:
-        """The highest timestamp at which the key may have been read."""
+        """Return the highest timestamp at which the key may have been read."""
         return memory.max_ts
 
     def _prewrite_decision(self, state: PrewriteState) -> Decision:
-        """The decision to write all locks, and to keep them in memory until they are applied."""
+        """Build the decision that writes all locks and holds them in memory until they are applied."""
         draft, start_ts = state.draft, state.request.start_ts
         for key, value in state.values.items():
             draft.put_value(key, start_ts, value)
@@ -707,11 +711,11 @@ class Mvcc:
     # -- commit ----------------------------------------------------------------------------------
 
     def _commit(self, request: Commit, draft: Draft) -> CommitReply:
-        """Replace the transaction's locks by commit records.
+        """Replace the transaction's locks with commit records.
 
-        The transaction is committed once its primary has a commit record; the client commits the
-        primary first.  A reader that meets a secondary lock later checks the primary, and commits
-        that lock with the same timestamp (``_resolve``).
+        The client commits the primary key first, and the transaction is committed once that key has
+        a commit record. A reader that later finds a secondary lock checks the primary, and commits
+        the lock with the same timestamp (see ``_resolve``).
         """
         commit_ts = request.commit_ts
         if commit_ts <= request.start_ts:
@@ -725,10 +729,10 @@ class Mvcc:
         return CommitReply(committed_ts)
 
     def _commit_key(self, draft: Draft, key: bytes, start_ts: int, commit_ts: int) -> int:
-        """Commit one key, and return its commit timestamp, which may be from an earlier commit.
+        """Commit one key and return its commit timestamp, which may be from an earlier commit.
 
-        A pessimistic lock is removed, and the result is 0: the transaction has never prewritten this
-        key, so a late request has left the lock behind.
+        If the key has a pessimistic lock, remove it and return 0. The transaction never prewrote
+        such a key, so the lock was left behind by a late request.
         """
         lock = draft.lock(key)
         if lock is None or not self._owns(lock, start_ts):
@@ -757,7 +761,7 @@ class Mvcc:
         return commit_ts < lock.min_commit_ts
 
     def _commit_without_lock(self, draft: Draft, key: bytes, start_ts: int) -> int:
-        """The timestamp of an earlier commit; if there is none, the transaction was rolled back."""
+        """Return the timestamp of an earlier commit, or fail if the transaction was rolled back."""
         committed = draft.fate(key, start_ts).committed
         if committed is None:
             coverage.COMMIT_ROLLED_BACK.reached()
@@ -768,15 +772,16 @@ class Mvcc:
     # -- rollback --------------------------------------------------------------------------------
 
     def _batch_rollback(self, request: BatchRollback, draft: Draft) -> BatchRollbackReply:
-        """Remove a transaction's locks, and write rollback records.
+        """Remove a transaction's locks and write rollback records.
 
-        A rollback record rejects a prewrite that arrives after the rollback.  To keep their number
-        low on contended keys, each rollback removes the previous one (*collapse*): the newer record
-        rejects late prewrites of both transactions, as its timestamp is above theirs.
+        A rollback record rejects a prewrite that arrives after the rollback. To limit the number of
+        records on contended keys, each rollback removes the previous rollback record
+        (*collapsing*). The newer record has the higher timestamp, so it rejects late prewrites from
+        both transactions.
 
-        A *protected* record is never collapsed.  The record of a primary is protected, because it
-        decides the outcome of the transaction, and because prewrites of a pessimistic transaction do
-        not check for newer records.
+        A *protected* record is never collapsed. A primary key's record is protected, because it
+        determines the outcome of the transaction and because pessimistic prewrites do not check for
+        newer records.
         """
         for key in map(encode_key, request.keys):
             committed = self._roll_back(draft, key, request.start_ts, protect=False)
@@ -787,7 +792,7 @@ class Mvcc:
     def _cleanup(
         self, request: Cleanup, draft: Draft, memory: ConcurrencyManager
     ) -> CleanupReply:
-        """Roll back one key, unless its lock must still be respected."""
+        """Roll back one key, unless its lock is still valid."""
         memory.raise_max_ts(request.start_ts)
         key = encode_key(request.key)
         lock = draft.lock(key)
@@ -798,14 +803,15 @@ class Mvcc:
         return CleanupReply(self._roll_back(draft, key, request.start_ts, protect=True))
 
     def _expired(self, lock: Lock, current_ts: int) -> bool:
-        """Whether the lock's TTL has expired, by the oracle's time."""
+        """Whether the lock's TTL has expired as of the oracle timestamp ``current_ts``."""
         return physical_ms(lock.start_ts) + lock.ttl_ms < physical_ms(current_ts)
 
     def _roll_back(self, draft: Draft, key: bytes, start_ts: int, *, protect: bool) -> int:
-        """Roll back one key, whatever its TTL.
+        """Roll back one key, regardless of its TTL.
 
-        Returns 0, or the commit timestamp if the key is committed.  ``protect``: protect the record
-        even without a lock, and do not collapse.
+        Return 0, or the commit timestamp if the key is already committed. With ``protect``, the
+        rollback record is protected even if there is no lock, and earlier records are not
+        collapsed.
         """
         lock = draft.lock(key)
         if lock is not None and lock.start_ts == start_ts:
@@ -823,12 +829,13 @@ class Mvcc:
         return 0
 
     def _drop_lock(self, draft: Draft, key: bytes, lock: Lock, *, collapse: bool) -> None:
-        """Roll back a key where the transaction has a lock."""
+        """Roll back a key that the transaction has locked."""
         draft.unlock(key)
         fate = draft.fate(key, lock.start_ts)
         # A commit removes the lock, and rejects later prewrites of the transaction.
         assert fate.committed is None, (
-            f"transaction {lock.start_ts} is committed at {decode_key(key)!r} and to be rolled back"
+            f"cannot roll back transaction {lock.start_ts}: it is already committed at "
+            f"{decode_key(key)!r}"
         )
         if lock.kind is LockKind.PUT and lock.short_value is None:
             draft.delete_value(key, lock.start_ts)
@@ -849,11 +856,11 @@ class Mvcc:
         protect: bool,
         collapse: bool,
     ) -> None:
-        """Write a rollback record where the transaction has neither lock nor record."""
+        """Write a rollback record for a key on which the transaction has no lock and no record."""
         other_lock = draft.lock(key) if protect and fate.overlapped is None else None
-        # A store chooses the timestamp of an async commit, which may be equal to ``start_ts``.  Its
-        # commit record would then replace this rollback record.  So the other transaction's lock
-        # remembers the rollback.
+        # The store chooses the timestamp of an async commit, and it may equal ``start_ts``. That
+        # commit record would overwrite this rollback record, so the rollback is also recorded in
+        # the other transaction's lock.
         if (
             other_lock is not None
             and other_lock.use_async_commit
@@ -871,7 +878,7 @@ class Mvcc:
     def _put_rollback(
         self, draft: Draft, key: bytes, start_ts: int, fate: Fate, *, protect: bool
     ) -> None:
-        """Write a rollback record; a commit record at the same timestamp gets a flag instead."""
+        """Write a rollback record, or flag the commit record that has the same timestamp."""
         if fate.overlapped is None:
             record = WriteRecord(WriteKind.ROLLBACK, start_ts, protected=protect)
         elif protect:
@@ -913,10 +920,10 @@ class Mvcc:
     def _check_txn_status(
         self, request: CheckTxnStatus, draft: Draft, memory: ConcurrencyManager
     ) -> CheckTxnStatusReply:
-        """The status of a transaction, for a client that has met one of its locks.
+        """Return a transaction's status to a client that has encountered one of its locks.
 
-        The answer is final (committed, rolled back) or "alive".  An expired lock is rolled back.
-        If there is neither lock nor record, a rollback record is written, which rejects a late
+        The transaction is committed, rolled back or still alive. An expired lock is rolled back. If
+        there is neither a lock nor a record, a rollback record is written to reject any late
         prewrite.
         """
         for timestamp in (request.lock_ts, request.caller_start_ts, request.current_ts):
@@ -930,7 +937,7 @@ class Mvcc:
                 coverage.PRIMARY_MOVED.reached()
                 raise Refused(PrimaryMismatch(lock_info(key, lock)))
             coverage.PRIMARY_LEFT_OVER.reached()
-            draft.unlock(key)  # a leftover from before the transaction chose another primary
+            draft.unlock(key)  # left over from before the primary key changed
             return self._status_without_lock(request, draft, key)
         if lock.use_async_commit and not request.force_sync_commit:
             return CheckTxnStatusReply(lock.ttl_ms, lock=lock_info(key, lock))
@@ -947,9 +954,9 @@ class Mvcc:
     def _alive_status(
         self, request: CheckTxnStatus, draft: Draft, key: bytes, lock: Lock
     ) -> CheckTxnStatusReply:
-        """The status of a live transaction.
+        """Return the status of a live transaction.
 
-        If possible, ``min_commit_ts`` is pushed above the caller's timestamp, so that the caller may
+        If possible, push ``min_commit_ts`` above the caller's timestamp, so that the caller can
         ignore the lock.
         """
         caller_ts = request.caller_start_ts
@@ -982,7 +989,7 @@ class Mvcc:
         return CheckTxnStatusReply(action=Action.LOCK_NOT_EXIST_ROLLBACK)
 
     def _primary_fate(self, draft: Draft, key: bytes, start_ts: int) -> Fate:
-        """The records of a transaction whose primary has no lock."""
+        """Look up the records of a transaction whose primary key has no lock."""
         return draft.fate(key, start_ts)
 
     def _mark_primary_rolled_back(
@@ -993,9 +1000,10 @@ class Mvcc:
     def _check_secondary_locks(
         self, request: CheckSecondaryLocks, draft: Draft, memory: ConcurrencyManager
     ) -> CheckSecondaryLocksReply:
-        """The locks of these keys of an async commit.
+        """Return the locks on these keys of an async commit.
 
-        If one is not prewritten, it is rolled back, and a protected record rejects a late prewrite.
+        A key that is not prewritten is rolled back with a protected record, which rejects any late
+        prewrite.
         """
         start_ts, locks = request.start_ts, list[LockInfo]()
         memory.raise_max_ts(start_ts)
@@ -1021,7 +1029,7 @@ class Mvcc:
     def _resolve(
         self, request: ResolveLock, draft: Draft, keys: tuple[bytes, ...]
     ) -> ResolveLockReply:
-        """Commit or roll back the locks at ``keys``, which the request names or a scan has found."""
+        """Commit or roll back the locks on ``keys``, which come from the request or from a scan."""
         resolved_txns = commit_ts_by_txn(request)
         for key in map(encode_key, keys):
             start_ts, commit_ts = request.start_ts, request.commit_ts
@@ -1044,13 +1052,13 @@ class Mvcc:
     ) -> ReadReply:
         """Serve a read from ``reader``, whose state must be recent enough for the request.
 
-        A read at ``version`` returns, for each key, the newest PUT or DELETE committed at or below
-        it.  A lock of a transaction that began below ``version`` blocks it: that transaction may
-        have a commit timestamp below ``version`` already.  If the read ignored the lock, its
-        snapshot could still change.
+        For each key, a read at ``version`` returns the newest PUT or DELETE committed at or below
+        that version. The read is blocked by the lock of any transaction that started below
+        ``version``, because that transaction may already have a commit timestamp below ``version``.
+        If the read ignored the lock, its snapshot could change afterwards.
 
-        ``memory`` is that of the leader.  A follower passes None: its leader has called ``observe``
-        before it returned the read index.
+        The leader passes its own ``memory``. A follower passes None, because its leader called
+        ``observe`` before returning the read index.
         """
         if memory is not None and request.context.replica_read is not ReplicaRead.STALE:
             error = self.observe(request, memory)
@@ -1086,10 +1094,10 @@ class Mvcc:
         return GetReply(pair.value, pair.commit_ts)
 
     def observe(self, request: ReadRequest, memory: ConcurrencyManager) -> Locked | None:
-        """Raise ``max_ts`` and check the locks in memory, before a read of the applied state.
+        """Raise ``max_ts`` and check the in-memory locks before the applied state is read.
 
-        The leader calls it when it serves a read, or when it answers a follower's ReadIndex for
-        one; not for stale reads.
+        The leader calls this when it serves a read or a follower's ReadIndex request, except for
+        stale reads.
 
         Returns:
             None, or the lock that blocks the whole request (see ``refused_read``).
@@ -1116,12 +1124,12 @@ class Mvcc:
         return None
 
     def refused_read(self, request: ReadRequest, error: TxnError) -> ReadReply:
-        """The reply to a read that is blocked as a whole."""
+        """Build the reply to a read that is entirely blocked by ``error``."""
         if isinstance(request, Get):
             return GetReply(error=error)
         if isinstance(request, ScanLock):
             return ScanLockReply(error=error)
-        pairs = (Pair(b"", error=error),)  # older clients look only there
+        pairs = (Pair(b"", error=error),)  # older clients only check the pairs for errors
         if isinstance(request, BatchGet):
             return BatchGetReply(pairs, error)
         return ScanReply(pairs, error)
@@ -1181,15 +1189,16 @@ class Mvcc:
     ) -> CollectionStep:
         """Find versions that no read at or above the safe point can return.
 
-        This checks ``keys_max`` keys from the encoded bound ``start`` on.  Each replica collects
-        garbage by itself, not through the log, as no answer depends on it.  For each key, records above
-        the safe point are kept.  At or below it, only the newest PUT is kept, unless there is a newer
-        DELETE.  Everything else is removed: rollback and lock records, even protected ones, and older
-        versions with their long values.
+        This examines ``keys_max`` keys, starting at the encoded bound ``start``. Each replica
+        collects garbage independently, outside the Raft log, because no response depends on it.
 
-        Locks are ignored.  The GC driver resolves all locks at or below the safe point first:
-        otherwise a primary's commit record could be removed while a secondary's lock still needs
-        it.
+        Records above the safe point are kept. At or below it, only each key's newest PUT is kept,
+        unless there is a newer DELETE. Everything else is removed: lock records, rollback records
+        (even protected ones), and older versions with their long values.
+
+        Locks are ignored, because the GC driver first resolves all locks at or below the safe
+        point. Otherwise, a primary's commit record could be removed while a secondary lock still
+        depends on it.
         """
         draft = Draft(reader)
         resume: bytes | None = None
@@ -1213,17 +1222,17 @@ class Mvcc:
         return CollectionStep(draft.writes(), resume)
 
     def _keeps(self, newest_version: Version, safe_point: int) -> bool:
-        """Whether the newest PUT or DELETE at or below the safe point is kept.
+        """Whether to keep the newest PUT or DELETE at or below the safe point.
 
-        A fenced PUT is not: it was collected before, together with a newer DELETE, and then
-        rewritten to mark an overlapping rollback.
+        A fenced PUT is not kept. It was already collected once, together with a newer DELETE, and
+        was only rewritten to mark an overlapping rollback.
         """
         record = newest_version.record
         return record.kind is WriteKind.PUT and not record.is_fenced(safe_point)
 
 
 def error_reply(request: WriteRequest, error: TxnError) -> TxnAnswer:
-    """The reply to a request that is refused with this error."""
+    """Build the reply that rejects a request with this error."""
     reply_type = REPLY[type(request)]
     has_error_list = isinstance(request, Prewrite | PessimisticLock | PessimisticRollback)
     reply: TxnAnswer = (
@@ -1233,15 +1242,15 @@ def error_reply(request: WriteRequest, error: TxnError) -> TxnAnswer:
 
 
 def needs_max_ts(request: WriteRequest) -> bool:
-    """Whether the store needs a synced ``max_ts`` for the region before it decides this request.
+    """Whether the region's ``max_ts`` must be synced before the store can decide this request.
 
-    A new leader, or one that has merged a region, returns MaxTimestampNotSynced until it has one.
+    A new leader, or one that has just merged a region, returns MaxTimestampNotSynced until then.
     """
     return isinstance(request, Prewrite) and (request.use_async_commit or request.try_one_pc)
 
 
 def commit_ts_by_txn(request: ResolveLock) -> dict[int, int]:
-    """The transactions to resolve: by start_ts, the commit_ts, or 0 for a rollback."""
+    """Map the start_ts of each transaction to resolve to its commit_ts, or to 0 for a rollback."""
     return dict(request.txns) if request.txns else {request.start_ts: request.commit_ts}
 
 
@@ -1270,10 +1279,10 @@ def lock_not_found(key: bytes, reason: str) -> Refused:
 
 
 def live_items(columns: Columns, safe_point: int) -> Iterator[tuple[Column, bytes, bytes]]:
-    """The content that is equal on all replicas, whatever garbage they have collected.
+    """Yield the content that all replicas share, however much garbage each has collected.
 
-    That is everything that would remain after a collection at ``safe_point``, as column, stored key and
-    value.  The state must not change during the iteration.
+    This is the (column, stored key, value) of everything that would remain after garbage collection
+    at ``safe_point``. The state must not change during the iteration.
     """
     garbage: set[tuple[Column, bytes]] = set()
     if safe_point:

@@ -1,19 +1,20 @@
-"""The columns as transactions see and write them: locks, records newest first, values, fates.
+"""Typed access to the column families: locks, records (newest first), values and outcomes.
 
-``Reader`` and ``Decision`` are the contract between a store and the transactional rules.  The
-leader of a region, after it has applied the first entry of its term, serves a write request like this:
+``Reader`` and ``Decision`` form the interface between a store and the transaction rules. Once a
+region's leader has applied the first entry of its term, it serves a write request as follows:
 
-1. ``keys = mvcc.keys_of(request, reader)``; wait until the request has the latches of all keys;
-2. ``decision = mvcc.decide(request, reader, memory, keys)``;
-3. ``memory.hold(decision.memory_locks)``, and propose ``decision.writes`` as one entry;
-4. when the entry is applied: ``memory.release(decision.memory_locks)``, send ``decision.reply``,
-   release the latches, and wake requests that wait for ``decision.unlocked_keys``.  If the entry is not
-   committed, or the leader steps down: release locks and latches, and reply with a region error.
+1. It calls ``keys = mvcc.keys_of(request, reader)``, and waits for the latches of all those keys.
+2. It calls ``decision = mvcc.decide(request, reader, memory, keys)``.
+3. It calls ``memory.hold(decision.memory_locks)``, and proposes ``decision.writes`` as one entry.
+4. When the entry is applied, it calls ``memory.release(decision.memory_locks)``, sends
+   ``decision.reply``, releases the latches, and wakes the requests that are waiting for
+   ``decision.unlocked_keys``. If the entry is not committed or the leader steps down, it releases
+   the locks and latches, and replies with a region error.
 
-Steps 2 and 3 belong to the same callback: nothing may change between them.  A decision without writes
-needs no entry.  But its reply depends on the leader's state, so it must be confirmed like a read,
-by lease or ReadIndex.  Otherwise a deposed leader could answer "no such lock" for a transaction
-that its successor has.
+Steps 2 and 3 must run in the same callback, so that nothing changes between them. A decision
+without writes needs no log entry. Its reply still depends on the leader's state, so it must be
+confirmed like a read, by lease or ReadIndex. Otherwise, a deposed leader could report "no such
+lock" for a lock that its successor holds.
 """
 
 from __future__ import annotations
@@ -43,34 +44,34 @@ from splitbrain.cluster.mvcc.codec import (
 )
 from splitbrain.cluster.storage.columns import Column, Write
 
-# -- the contract with a store -----------------------------------------------------------------
+# -- the interface to a store ------------------------------------------------------------------
 
 
 WAIT_LIMIT_MS = 1000
-"""The longest wait of a lock request (TiKV's wait-for-lock-timeout)."""
+"""The maximum time that a lock request waits (TiKV's wait-for-lock-timeout)."""
 
 
 class Reader(Protocol):
     """The applied state of one region (:class:`~splitbrain.cluster.storage.columns.Columns`)."""
 
     def get(self, column: Column, key: bytes) -> bytes | None:
-        """The value stored under ``key``."""
+        """Return the value stored under ``key``."""
 
     def scan(
         self, column: Column, start: bytes = b"", end: bytes = b"", *, reverse: bool = False
     ) -> Iterator[tuple[bytes, bytes]]:
-        """Stored pairs of [start, end), in ascending or descending order."""
+        """Yield the stored pairs in [start, end), in ascending or descending order."""
 
 
 class Wait(msgspec.Struct, frozen=True, gc=False):
-    """A pessimistic lock request waits for another transaction's lock.
+    """A pessimistic lock request that is waiting for another transaction's lock.
 
     Attributes:
-        key: the user's key.
-        start_ts: the waiting transaction.
-        lock_ts: the transaction that holds the lock.
-        first_lock: the waiting transaction has no lock yet, so there can be no deadlock.
-        limit_ms: maximum time; after it ``Decision.reply`` is sent.
+        key: the user key.
+        start_ts: the start timestamp of the waiting transaction.
+        lock_ts: the start timestamp of the transaction that holds the lock.
+        first_lock: whether the waiting transaction holds no locks yet, which rules out a deadlock.
+        limit_ms: the maximum wait, after which ``Decision.reply`` is sent.
     """
 
     key: bytes
@@ -81,14 +82,15 @@ class Wait(msgspec.Struct, frozen=True, gc=False):
 
 
 class Decision(msgspec.Struct, frozen=True):
-    """The decision about a request.
+    """The result of applying the transaction rules to a request.
 
     Attributes:
-        reply: sent AFTER ``writes`` are applied; with ``wait``: after the wait has timed out.
-        writes: proposed at once, as one entry; often empty.
-        memory_locks: locks (encoded key, lock) to be kept in memory UNTIL ``writes`` are applied.
-        unlocked_keys: user keys whose locks ``writes`` remove; requests that wait for them are woken.
-        wait: the request has to wait; it is decided again when the lock is released.
+        reply: the reply to send *after* ``writes`` are applied or, if ``wait`` is set, after the
+            wait times out.
+        writes: the writes to propose immediately, as one entry. Often empty.
+        memory_locks: (encoded key, lock) pairs to hold in memory *until* ``writes`` are applied.
+        unlocked_keys: the user keys that ``writes`` unlock. Requests waiting for them are woken.
+        wait: set if the request must wait. It is decided again when the lock is released.
     """
 
     reply: TxnAnswer
@@ -99,7 +101,7 @@ class Decision(msgspec.Struct, frozen=True):
 
 
 class Refused(Exception):
-    """A rule refuses the request; ``error`` is for the client."""
+    """Raised when a rule rejects the request. ``error`` is returned to the client."""
 
     def __init__(self, error: TxnError) -> None:
         super().__init__(error)
@@ -116,21 +118,22 @@ class Version(NamedTuple):
     record: WriteRecord
 
     def rolls_back(self, start_ts: int) -> bool:
-        """Whether it shows that the transaction which began at ``start_ts`` was rolled back."""
+        """Whether this record shows that the transaction with this ``start_ts`` was rolled back."""
         if self.commit_ts != start_ts:
             return False
         return not self.record.is_commit or self.record.has_overlapped_rollback
 
 
 class Fate(NamedTuple):
-    """The outcome of a transaction at one key, by the key's records; all empty: it has no record.
+    """A transaction's outcome according to one key's records. All fields are empty if it has none.
 
     Attributes:
-        committed: its commit record.
-        rolled_back: it has a rollback record, or another transaction's record has the flag for it.
-        overlapped: if neither: another transaction's commit record at the timestamp that its rollback
-            record would have.
-        fence: commit timestamp of the next PUT or DELETE above ``overlapped`` (0: none).
+        committed: the transaction's commit record.
+        rolled_back: whether the transaction has a rollback record, or is marked as rolled back in
+            another transaction's record.
+        overlapped: if it has neither, another transaction's commit record that is stored where its
+            rollback record would be.
+        fence: the commit timestamp of the next PUT or DELETE above ``overlapped``, or 0.
     """
 
     committed: Version | None = None
@@ -144,7 +147,7 @@ NO_RECORDS = Fate()
 
 
 class View:
-    """The applied state of a region; keys are encoded."""
+    """A typed view of a region's applied state. Keys are encoded."""
 
     __slots__ = ("_reader",)
 
@@ -158,12 +161,12 @@ class View:
     def locks(
         self, start: bytes = b"", end: bytes = b"", *, reverse: bool = False
     ) -> Iterator[tuple[bytes, Lock]]:
-        """All locks of [start, end), in ascending or descending order."""
+        """Yield all locks in [start, end), in ascending or descending order."""
         for key, data in self._reader.scan(Column.LOCK, start, end, reverse=reverse):
             yield key, decode_lock(data)
 
     def versions(self, key: bytes, max_commit_ts: int = TS_MAX) -> Iterator[Version]:
-        """Records of ``key`` with commit_ts <= ``max_commit_ts``, the newest first."""
+        """Yield the records of ``key`` with commit_ts <= ``max_commit_ts``, newest first."""
         records = self._reader.scan(
             Column.WRITE, versioned(key, max_commit_ts), versions_end(key)
         )
@@ -171,11 +174,11 @@ class View:
             yield Version(split_version(stored)[1], decode_record(data))
 
     def newest_version(self, key: bytes, max_commit_ts: int = TS_MAX) -> Version | None:
-        """The newest record of any kind with commit_ts <= ``max_commit_ts``."""
+        """Return the newest record of any kind with commit_ts <= ``max_commit_ts``."""
         return next(self.versions(key, max_commit_ts), None)
 
     def visible_put(self, key: bytes, read_ts: int = TS_MAX) -> Version | None:
-        """The PUT that a reader at ``read_ts`` gets; None: the key is absent."""
+        """Return the PUT that is visible at ``read_ts``, or None if the key is absent."""
         for version in self.versions(key, read_ts):
             if version.record.is_data:
                 if version.record.kind is WriteKind.DELETE:
@@ -190,14 +193,14 @@ class View:
         if entry.short_value is not None:
             return entry.short_value
         value = self._reader.get(Column.DEFAULT, versioned(key, entry.start_ts))
-        assert value is not None, f"value of {key.hex()} at {entry.start_ts} is lost"
+        assert value is not None, f"the value of {key.hex()} at {entry.start_ts} is missing"
         return value
 
     def fate(self, key: bytes, start_ts: int) -> Fate:
-        """The outcome at ``key`` of the transaction that began at ``start_ts``.
+        """Return the outcome at ``key`` of the transaction that started at ``start_ts``.
 
-        The search begins at the newest record, because a pessimistic transaction may commit after
-        others that began later.
+        The search starts at the newest record, because a pessimistic transaction may commit after
+        others that started later.
         """
         fence = 0
         for commit_ts, record in self.versions(key):
@@ -218,9 +221,9 @@ class View:
     def user_keys(
         self, start: bytes, end: bytes, *, reverse: bool, locked: bool
     ) -> Iterator[bytes]:
-        """Encoded keys of [start, end) that have records; with ``locked`` also those with only a lock.
+        """Yield the encoded keys in [start, end) that have records or, with ``locked``, a lock.
 
-        It seeks from key to key, so keys with many versions cost no more than others.
+        The iteration seeks from key to key, so its cost does not depend on the number of versions.
         """
         recorded_keys = self._recorded_keys(start, end, reverse=reverse)
         if not locked:
@@ -257,9 +260,9 @@ class View:
 
 
 class Draft(View):
-    """The view of a decision, with the writes that it has made so far; reads do not see these writes.
+    """A view that also collects the writes of one decision. Reads do not see those writes.
 
-    Of several writes to one stored key the last one wins.
+    If a stored key is written more than once, the last write wins.
     """
 
     __slots__ = ("_writes",)
@@ -278,10 +281,10 @@ class Draft(View):
         self._writes[Column.WRITE, versioned(key, commit_ts)] = encode_record(record)
 
     def put_commit(self, key: bytes, lock: Lock, start_ts: int, commit_ts: int) -> None:
-        """Write the commit record for ``lock``; a long value stays where it is.
+        """Write the commit record for ``lock``. A long value is not moved.
 
-        If a transaction that began exactly at ``commit_ts`` was rolled back here, the record gets a
-        flag for it, because it replaces the rollback record.
+        If a transaction that started exactly at ``commit_ts`` was rolled back at this key, the
+        commit record overwrites its rollback record, and is flagged accordingly.
         """
         record = WriteRecord(
             WriteKind(lock.kind),
@@ -308,7 +311,7 @@ class Draft(View):
     def decision(
         self, reply: TxnAnswer, *, memory_locks: tuple[tuple[bytes, Lock], ...] = ()
     ) -> Decision:
-        """The decision to apply all these writes, and then to reply."""
+        """Build the decision that applies the collected writes and then sends ``reply``."""
         writes = self.writes()
         released = tuple(
             decode_key(key)
@@ -324,9 +327,9 @@ class Draft(View):
 def listing(
     reader: Reader, start: bytes, end: bytes, applied: int, safe_point: int = 0
 ) -> ListRecordsReply:
-    """All locks and records of [start, end); the bounds are encoded.
+    """List all locks and records between the encoded bounds [start, end).
 
-    A missing value is None, not an error.
+    A missing value is reported as None instead of raising an error.
     """
     locks = tuple(
         HeldLock(lock_info(key, lock), _value(reader, key, lock, lock.kind is LockKind.PUT))

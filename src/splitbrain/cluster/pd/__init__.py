@@ -1,5 +1,5 @@
-"""The placement driver: it allocates timestamps and ids, and knows and balances the regions.
+"""The placement driver (PD), which allocates timestamps and ids, and tracks and balances regions.
 
-``node`` processes requests, with ``group`` (the replicated log) and ``oracle`` (timestamps); all other
-modules are pure.
+``node`` handles requests, using ``group`` for the replicated log and ``oracle`` for timestamps. All
+other modules are pure.
 """

@@ -1,7 +1,7 @@
-"""What the leader of PD knows about the cluster: regions, stores, changes, and running operators.
+"""The PD leader's view of the cluster: regions, stores, recent changes and running operators.
 
-Each new leader starts with the replicated state.  Pure: times are arguments, and a callable allocates
-ids.
+Each new leader builds its view from the replicated state. This module is pure: the current time is
+passed as an argument, and ids are allocated through a callable.
 """
 
 from __future__ import annotations
@@ -69,12 +69,11 @@ from splitbrain.env.coverage import Mark
 
 
 MAX_REMOVED = 10_000
-"""Maximum number of removed regions that are remembered; a client with an older revision gets
-everything again."""
+"""How many removed regions are remembered. A client with an older revision gets the full topology."""
 
 
 class Changes(NamedTuple):
-    """Ids of changed regions and stores; ``is_complete``: all regions and stores must be sent."""
+    """The ids of changed regions and stores. If ``is_complete``, the full topology must be sent."""
 
     is_complete: bool
     regions: tuple[int, ...]
@@ -83,29 +82,29 @@ class Changes(NamedTuple):
 
 
 class Topology:
-    """The revisions of one leader.
+    """The topology revisions of one leader.
 
-    Each change of a region's range, peers or leader, and each change of a store, gets the next
-    revision, a number.  Revisions are valid only for one leader, so they are used together with its
-    term.  Only the latest revision of each region or store is kept: a client gets each one once, as it
-    is now.
+    Every change to a store, or to a region's range, peers or leader, is assigned the next revision
+    number. Revisions are only meaningful for one leader, so they are always paired with its term.
+    Only the latest revision of each region and store is kept, so a client receives each one once,
+    in its current state.
     """
 
     def __init__(self, term: int) -> None:
         self.term = term
         self.revision = 1
-        """Increases by one with each change; revision 1 is the state with which the leader started."""
+        """Increases by one with each change. Revision 1 is the leader's initial state."""
         self._oldest = 1
         self._regions: dict[int, int] = {}
         self._removed: dict[int, int] = {}
         self._stores: dict[int, int] = {}
 
     def region_changed(self, region_id: int) -> None:
-        """It has changed, or is new."""
+        """Record that a region is new or has changed."""
         self.revision += 1
         self._removed.pop(region_id, None)
         self._regions.pop(region_id, None)
-        self._regions[region_id] = self.revision  # the latest is last
+        self._regions[region_id] = self.revision  # keeps the dict ordered by revision
 
     def region_removed(self, region_id: int) -> None:
         self.revision += 1
@@ -116,17 +115,17 @@ class Topology:
             self._oldest = self._removed.pop(next(iter(self._removed)))
 
     def store_changed(self, store_id: int) -> None:
-        """It has changed, or is new."""
+        """Record that a store is new or has changed."""
         self.revision += 1
         self._stores.pop(store_id, None)
         self._stores[store_id] = self.revision
 
     def has_changes(self, term: int, revision: int) -> bool:
-        """Are there changes after (term, revision)?"""
+        """Return whether anything has changed after (term, revision)."""
         return term != self.term or revision != self.revision
 
     def changes_since(self, term: int, revision: int) -> Changes:
-        """The changes after (term, revision)."""
+        """Return the changes after (term, revision)."""
         if term != self.term or not self._oldest <= revision <= self.revision:
             return Changes(True, (), (), ())
         return Changes(
@@ -138,7 +137,7 @@ class Topology:
 
 
 def _changed_after(revisions: dict[int, int], revision: int) -> tuple[int, ...]:
-    """Ids with a later revision, sorted; linear in their number."""
+    """Return the sorted ids with a later revision, without visiting the unchanged ones."""
     changed = []
     for id_ in reversed(revisions):
         if revisions[id_] <= revision:
@@ -151,15 +150,15 @@ def _changed_after(revisions: dict[int, int], revision: int) -> tuple[int, ...]:
 
 
 class Cluster:
-    """The view of one leader, for its term.
+    """One leader's view of the cluster during its term.
 
     Attributes:
         state: the replicated state.
-        regions: as last reported by heartbeats; newer than in ``state``.
-        stores: stores and their liveness.
+        regions: the regions as last reported by heartbeats, which may be newer than in ``state``.
+        stores: the stores and their liveness.
         topology: the history of changes, for watchers.
-        placement: where ranges of keys belong.
-        regions_to_save: regions whose range or peers differ from ``state``, by id.
+        placement: the rules that assign key ranges to stores.
+        regions_to_save: the regions whose range or peers differ from ``state``, by id.
     """
 
     def __init__(self, config: PdConfig, state: PdState, term: int, now_ns: int) -> None:
@@ -180,7 +179,7 @@ class Cluster:
 
     @property
     def is_bootstrapped(self) -> bool:
-        """Is there a first region?"""
+        """Whether the first region exists."""
         return self.state.is_bootstrapped
 
     def changed(self, request: ChangeRequest) -> None:
@@ -201,12 +200,13 @@ class Cluster:
         return StoreHeartbeatReply(self.topology.term, error)
 
     def region_heartbeat(self, request: RegionHeartbeat, now_ns: int) -> RegionHeartbeatReply:
-        """Process a region leader's heartbeat; the reply has the next step of the region's operator."""
+        """Process a region heartbeat. The reply contains the next step of the region's operator."""
         region, leader = request.region, request.leader
         error = self._store_error(leader.store_id)
         if error is None and region.peer_on(leader.store_id) is None:
             error = PdInvalid(
-                f"peer {leader.id} on store {leader.store_id} is no peer of region {region.id}"
+                f"peer {leader.id} on store {leader.store_id} is not a member of region "
+                f"{region.id}"
             )
         if error is not None:
             return RegionHeartbeatReply(region.id, error=error)
@@ -232,7 +232,7 @@ class Cluster:
         )
 
     def report_split(self, request: ReportSplit) -> ReportSplitReply:
-        """Add all regions of a split at once, so that there is never a hole."""
+        """Add all regions of a split together, so that the key space never has a gap."""
         for region in request.regions:
             previous = self.regions.get(region.id)
             leader = previous.leader if previous is not None else None
@@ -269,7 +269,7 @@ class Cluster:
     # -- watching --------------------------------------------------------------------------------
 
     def topology_changes(self, request: WatchTopology) -> WatchTopologyReply:
-        """The changes since the watcher's revision, if any."""
+        """Return the changes since the watcher's revision, if any."""
         topology = self.topology
         changes = topology.changes_since(request.term, request.revision)
         if changes.is_complete:
@@ -291,7 +291,7 @@ class Cluster:
     # -- scheduling ------------------------------------------------------------------------------
 
     def schedule(self, now_ns: int, allocate_ids: AllocateIds) -> list[SetStoreState]:
-        """Run checkers and schedulers; returns changes to be replicated."""
+        """Run the checkers and schedulers, and return the changes that must be replicated."""
         self.operators.expire(now_ns)
         self.operators.cancel_additions(
             store.id
@@ -311,7 +311,7 @@ class Cluster:
             return []
         view = self.view(now_ns, allocate_ids)
         for info in list(self.regions):
-            # While an operator runs, its region may look broken.
+            # A region may look unhealthy while one of its operators is running.
             is_idle = self.operators.get(info.region.id) is None
             if is_idle and self.operators.free_slots(Kind.REPLICA) > 0:
                 self._add(view, check(view, info))
@@ -330,7 +330,7 @@ class Cluster:
     def _fill(
         self, kind: Kind, view: ClusterView, find: Callable[[ClusterView], Operator | None]
     ) -> None:
-        """Add operators from ``find`` until it finds none, or the limit for their kind is reached."""
+        """Add operators from ``find`` until it returns None or the limit for ``kind`` is reached."""
         while self.operators.free_slots(kind) > 0 and self._add(view, find(view)):
             pass
 
@@ -361,7 +361,7 @@ class Cluster:
         return ScatterRegionReply(self.add_operators(scatter(view, request.region_ids), now_ns))
 
     def add_operators(self, operators: Iterable[Operator], now_ns: int) -> int:
-        """Add these operators; returns how many were accepted."""
+        """Add these operators, and return how many were accepted."""
         return sum(
             self.operators.add(operator, self.regions.get(operator.region_id), now_ns)
             for operator in operators
@@ -377,16 +377,16 @@ class Cluster:
         return True
 
     def _is_prepared(self, now_ns: int) -> bool:
-        """Has a new leader received enough heartbeats?  Otherwise it would replace silent peers."""
+        """Whether a new leader has had enough heartbeats to avoid replacing healthy peers."""
         max_wait_ns = self.config.ns(2 * self.config.region_heartbeat_s)
         all_reported = len(self._reported_regions) >= len(self.regions)
         return all_reported or now_ns - self._start_ns > max_wait_ns
 
     def _empty_offline_stores(self, view: ClusterView) -> list[SetStoreState]:
-        """Changes that make empty offline stores tombstones.
+        """Return the changes that turn empty offline stores into tombstones.
 
-        That is final, so it requires complete information: the regions must cover all keys, and a live
-        store must report that it is empty.
+        This is irreversible, so it requires complete information: the known regions must cover all
+        keys, and a live store must itself report that it is empty.
         """
         max_wait_ns = self.config.ns(2 * self.config.region_heartbeat_s)
         if view.now_ns - self._start_ns <= max_wait_ns or not self._covers_all_keys():
@@ -420,13 +420,13 @@ class Cluster:
     # -- status ----------------------------------------------------------------------------------
 
     def _is_complete(self, info: RegionInfo, live: Collection[int]) -> bool:
-        """Does the region have all its replicas, up to date and on live stores?"""
+        """Whether the region has all its replicas, and they are up to date and on live stores."""
         voters = [peer for peer in info.region.peers if peer.role is PeerRole.VOTER]
         live_voters = sum(peer.store_id in live for peer in voters)
         return live_voters >= self.config.replicas and not info.lagging_peer_ids
 
     def status(self, now_ns: int) -> dict[str, Any]:
-        """Stores and operators; JSON-able."""
+        """Return the status of stores and operators as JSON-compatible data."""
         leaders = Counter(info.leader_store for info in self.regions)
         peers = Counter(peer.store_id for info in self.regions for peer in info.region.peers)
         live = set(self.stores.live_stores(now_ns))
@@ -454,16 +454,16 @@ class Cluster:
 
 
 def _has_quorum(info: RegionInfo, live: Collection[int]) -> bool:
-    """Is a majority of the region's voters on live stores?"""
+    """Whether a majority of the region's voters are on live stores."""
     voters = [p.store_id in live for p in info.region.peers if p.role is not PeerRole.LEARNER]
     return info.leader is not None and 2 * sum(voters) > len(voters)
 
 
-# -- queries that are answered from memory -----------------------------------------------------
+# -- queries that are served from memory -------------------------------------------------------
 
 
 PD_MESSAGES = frozenset({*get_args(pd.PdRequest), pd.PdRaftBatch})
-"""The messages for PD, in a process that also runs a store."""
+"""The message types that are routed to PD in a process that also runs a store."""
 
 
 QUERIES = frozenset(
@@ -483,12 +483,14 @@ QUERIES = frozenset(
 
 
 class Waiting(NamedTuple):
-    """A request of ``sender``, which gets exactly one reply.
+    """A pending request from ``sender``, which receives exactly one reply.
 
     Attributes:
-        request_number: of a request that only the leader may answer, see ``Member.on_request``.
-        latest_timestamp: for ``invariants``: the highest timestamp that was allocated when it arrived.
-        arrived_ns: of a request for timestamps: when it arrived, by the monotonic clock.
+        request_number: identifies a request that only the leader may serve. See
+            ``Member.on_request``.
+        latest_timestamp: the highest timestamp allocated when the request arrived, for
+            ``invariants``.
+        arrived_ns: when a timestamp request arrived, by the monotonic clock.
     """
 
     transport: Transport
@@ -506,11 +508,11 @@ class Waiting(NamedTuple):
 
 
 def answer_query(cluster: Cluster, request: Any, now_ms: int) -> Any:
-    """The answer to one of :data:`QUERIES`; ``now_ms``: the oracle's physical time.
+    """Return the reply to one of :data:`QUERIES`. ``now_ms`` is the oracle's physical time.
 
-    No majority confirms the leader for a query, so a deposed leader may send stale replies for a while,
-    as TiKV's PD does.  That does no harm: stores refuse requests for the wrong region, and the safe
-    point never decreases.
+    Queries do not confirm the leadership with a majority, so a deposed leader may briefly return
+    stale data, as TiKV's PD does. This is harmless, because stores reject requests for the wrong
+    region and the safe point never decreases.
     """
     match request:
         case pd.GetRegion():
@@ -560,7 +562,7 @@ def _region_reply(
 
 
 def _batch_scan(cluster: Cluster, request: pd.BatchScanRegions) -> pd.BatchScanRegionsReply:
-    """The regions of several ranges, in this order; ``limit`` applies to all ranges together."""
+    """List the regions of several ranges, in order. ``limit`` applies to the total."""
     if not cluster.is_bootstrapped:
         return pd.BatchScanRegionsReply(error=PdNotBootstrapped())
     regions: dict[int, RegionInfo] = {}
@@ -574,7 +576,7 @@ def _batch_scan(cluster: Cluster, request: pd.BatchScanRegions) -> pd.BatchScanR
 
 
 def _covers_range(overlapping: list[RegionInfo], start: bytes, end: bytes) -> bool:
-    """Do these regions, all that overlap [start, end) and sorted, cover it without holes?"""
+    """Whether the sorted regions that overlap [start, end) cover it without gaps."""
     covered_end = start
     for info in overlapping:
         if info.region.start > covered_end:

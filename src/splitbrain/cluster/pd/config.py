@@ -1,8 +1,8 @@
-"""The configuration of one member of the placement driver.
+"""The configuration of one placement driver (PD) member.
 
-TiKV's PD waits long before it acts: a store counts as down after half an hour, which is longer than
-most tests.  So these times are shorter here, and ``scale`` multiplies all of them, like those of a
-store.
+TiKV's PD reacts slowly. For example, it marks a store as down after half an hour, which is longer
+than most tests. minitikv uses shorter times, and multiplies all of them by ``scale``, as it does
+for stores.
 
     >>> config = PdConfig(node="n2", nodes=("n1", "n2", "n3"), scale=0.5)
     >>> config.member_id, config.tso_window_ms, config.store_down_ns
@@ -26,27 +26,28 @@ NS = 1_000_000_000
 
 
 class PdConfig(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """One member's configuration; times are before scaling.
+    """One member's configuration. All times are before scaling.
 
-    Fields marked with ``knob`` are options of the command line.
+    Fields marked with ``knob`` are command-line options.
 
     Attributes:
-        nodes: names of all members, 1 or 3 of them; a member's id is its position, from 1.
-        cluster_id: part of every reply; a request with another id is refused.
-        scale: multiplies all times.
-        heartbeat_s: interval between heartbeats of PD's own Raft group.
-        election_s: lower bound of its randomised election timeout.
-        max_pending: maximum number of waiting requests; PD refuses more as busy.
-        leader_operators: maximum number of concurrent leader transfers.  (TiKV: 4)
-        replica_operators: maximum number of concurrent repairs.  (TiKV: 64)
-        region_operators: maximum number of concurrent operators that balance regions.
-        store_additions: maximum number of peers that are being added to one store.
-        store_heartbeat_s: interval between a store's heartbeats.  (TiKV: 10 s)
-        store_disconnected_s: a store that is silent for this time gets no new peers.  (TiKV: 20 s)
-        schedule_s: interval at which schedulers run.
-        fast_step_s: timeout of a leader transfer, promotion or removal.
-        slow_step_s: timeout of adding a peer, with its snapshot.
-        resend_s: interval after which a step is repeated if it was not done.
+        nodes: the names of all 1 or 3 members. A member's id is its position, starting at 1.
+        cluster_id: included in every reply. A request with a different id is rejected.
+        scale: the factor applied to all times.
+        heartbeat_s: the interval between heartbeats in PD's own Raft group.
+        election_s: the lower bound of that group's randomized election timeout.
+        max_pending: the maximum number of pending requests. Further requests fail with PdBusy.
+        leader_operators: the maximum number of concurrent leader transfers (TiKV: 4).
+        replica_operators: the maximum number of concurrent replica repairs (TiKV: 64).
+        region_operators: the maximum number of concurrent operators that balance regions.
+        store_additions: the maximum number of peers being added to one store at a time.
+        store_heartbeat_s: the interval between a store's heartbeats (TiKV: 10 s).
+        store_disconnected_s: how long a store can go without a heartbeat before it stops receiving
+            new peers (TiKV: 20 s).
+        schedule_s: the interval between scheduler runs.
+        fast_step_s: the timeout for a leader transfer, a promotion or a removal.
+        slow_step_s: the timeout for adding a peer, including its snapshot.
+        resend_s: the interval after which an unfinished step is sent again.
     """
 
     node: str
@@ -72,54 +73,77 @@ class PdConfig(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     replicas: Annotated[
         int,
         knob(
-            "Number of replicas of each region (by default 5, or 3 with --topology, reduced "
-            "to an odd number that the stores can hold).",
+            "Number of replicas per region. The default is 5, or 3 with --topology, lowered "
+            "to an odd number if there are too few stores.",
             minimum=1,
         ),
     ] = 3
     location_labels: Annotated[
         tuple[str, ...],
-        knob("Labels over which replicas are spread, widest first, separated by commas."),
+        knob(
+            "Comma-separated list of the store labels across which replicas are spread, from "
+            "the widest scope to the narrowest. Example: dc,rack."
+        ),
     ] = ()
     joint_changes: Annotated[
-        bool, knob("Replace a peer in one joint change, instead of adding and then removing.")
+        bool,
+        knob(
+            "Replace a peer in a single joint-consensus change, instead of adding the new peer "
+            "and then removing the old one."
+        ),
     ] = True
     balance_leaders: Annotated[
-        bool, knob("Transfer leadership to stores that lead fewer regions.")
+        bool,
+        knob(
+            "Balance region leaders by transferring leadership to stores that lead fewer regions."
+        ),
     ] = True
-    balance_regions: Annotated[bool, knob("Move peers to stores that hold less data.")] = True
+    balance_regions: Annotated[
+        bool, knob("Balance data by moving peers to stores that hold less of it.")
+    ] = True
     leader_tolerance: Annotated[
         int,
         knob(
-            "Number of leaders by which a store may differ from the mean before leaders are "
-            "balanced."
+            "How far a store's number of region leaders may differ from the mean before "
+            "leaders are rebalanced."
         ),
     ] = 1
     region_tolerance: Annotated[
         float,
         knob(
-            "Amount of data, in average regions, by which a store may differ from the mean "
-            "before peers are moved."
+            "How far a store's data size may differ from the mean before peers are moved, "
+            "as a multiple of the average region size."
         ),
-    ] = 1.0  # TiKV: 5 and more
+    ] = 1.0  # TiKV: 5 or more
     tso_window_s: Annotated[
         float,
-        knob("Seconds, before scaling, by which the stored limit of timestamps is ahead."),
-    ] = 3.0  # as TiKV
+        knob(
+            "How far ahead of the current time the placement driver saves its upper bound for "
+            "timestamps, in seconds before scaling."
+        ),
+    ] = 3.0  # same as TiKV
     id_block: Annotated[
-        int, knob("Number of ids that the placement driver reserves at once.", minimum=1)
+        int, knob("Number of ids that the placement driver reserves at a time.", minimum=1)
     ] = 1000
     store_down_s: Annotated[
-        float, knob("Seconds, before scaling, after which an unresponsive store is replaced.")
+        float,
+        knob(
+            "How long a store can be unresponsive before its replicas are recreated on other "
+            "stores, in seconds before scaling."
+        ),
     ] = 60.0  # TiKV: 1800 s
     regions: Annotated[
-        int, knob("Split the region with the most keys until there are this many regions.")
+        int,
+        knob(
+            "Target number of regions. The region with the most keys is split until this number "
+            "is reached."
+        ),
     ] = 1
     merge_keys: Annotated[
         int,
         knob(
-            "Merge adjacent regions that have at most this many keys together, as long as "
-            "there are more than `regions` (0: never)."
+            "Merge adjacent regions whose combined number of keys is at most this, as long "
+            "as there are more regions than the `regions` option (0: never merge)."
         ),
     ] = 0
     merge_bytes: Annotated[
@@ -129,41 +153,52 @@ class PdConfig(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     merge_pause_s: Annotated[
         float,
         knob(
-            "Seconds, before scaling, without merges after a split or a start of the "
-            "placement driver."
+            "How long merges are postponed after a split or a change of the placement "
+            "driver's leader, in seconds before scaling."
         ),
     ] = 20.0  # TiKV: 1 h
     region_heartbeat_s: Annotated[
-        float, knob("Seconds, before scaling, between heartbeats of an unchanged region.")
+        float,
+        knob(
+            "Interval between the heartbeats that an unchanged region sends to the placement "
+            "driver, in seconds before scaling."
+        ),
     ] = 6.0  # TiKV: 60 s
     pd_snapshot_every: Annotated[
-        int, knob("Number of applied entries between snapshots of the placement driver.")
+        int,
+        knob("Number of applied entries between snapshots of the placement driver's state."),
     ] = 1000
     pd_snapshot_tail: Annotated[
         int,
         knob(
-            "Entries that the placement driver keeps after a snapshot, for members that lag.",
+            "Number of Raft entries that the placement driver keeps after a snapshot, so "
+            "that lagging members can catch up from the log.",
             minimum=0,
         ),
     ] = 100
 
     def __post_init__(self) -> None:
-        """Refuse settings that can never work."""
+        """Validate the field values."""
         if self.node not in self.nodes:
             raise RequestError(
-                f"{self.node!r} is no member of the placement driver on {', '.join(self.nodes)}"
+                f"node {self.node!r} is not one of the placement driver's members: "
+                f"{', '.join(self.nodes)}"
             )
         if self.scale <= 0 or self.tso_window_ms < 2:
-            raise RequestError(f"scale {self.scale} leaves no time for a window of timestamps")
+            raise RequestError(
+                f"the timestamp window is too short at scale {self.scale}: the scale must be "
+                "positive, and tso-window-s times the scale must be at least 2 ms"
+            )
         if self.store_disconnected_s > self.store_down_s:
             raise RequestError(
-                f"a store cannot be down ({self.store_down_s} s) before it is disconnected "
-                f"({self.store_disconnected_s} s)"
+                f"invalid value {self.store_down_s} for option store-down-s: must be at "
+                f"least {self.store_disconnected_s}, the time after which a store counts as "
+                "disconnected"
             )
 
     @property
     def member_id(self) -> int:
-        """This member's number on the wire."""
+        """This member's id in protocol messages."""
         return self.nodes.index(self.node) + 1
 
     @property
@@ -176,7 +211,7 @@ class PdConfig(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         return int(self.tso_window_s * self.scale * 1000)
 
     def ns(self, seconds: float) -> int:
-        """A time in seconds, scaled, in nanoseconds."""
+        """Scale a time in seconds and convert it to nanoseconds."""
         return int(seconds * self.scale * NS)
 
     @property
@@ -198,10 +233,10 @@ class PdConfig(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         )
 
     def with_options(self, options: Mapping[str, str | int | float | bool]) -> PdConfig:
-        """This configuration with these options; those not in :data:`PD_KNOBS` are ignored.
+        """Return a copy with the given :data:`PD_KNOBS` applied. Other options are ignored.
 
         Raises:
-            RequestError: a value has the wrong type, or is out of range.
+            RequestError: a value has the wrong type or is out of range.
         """
         changes: dict[str, Any] = {}
         for name, value in options.items():
@@ -211,10 +246,10 @@ class PdConfig(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         try:
             return msgspec.convert(msgspec.to_builtins(self) | changes, PdConfig, strict=False)
         except msgspec.ValidationError as error:
-            raise RequestError(f"options of the placement driver: {error}") from error
+            raise RequestError(f"invalid option for the placement driver: {error}") from error
 
 
 PD_KNOBS = {
     field.replace("_", "-"): meta.description for field, meta in knobs_of(PdConfig).items()
 }
-"""Descriptions of PD's options, by their command-line names."""
+"""The description of each PD option, keyed by its command-line name."""

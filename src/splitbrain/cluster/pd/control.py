@@ -1,8 +1,8 @@
-"""Verbs for administrators of PD, beyond the requests of clients.
+"""PD's administrative control verbs.
 
-Each verb is a class: its tag is the verb's name, its fields are the arguments.  It becomes a command
-for the log, if it must survive the leader, or else an operator.  The reply only says whether that was
-started; the leader's status shows when it is done.
+Each verb is a class whose tag is the verb's name and whose fields are its arguments. A verb that
+must survive a leader change becomes a log command, and any other verb becomes an operator. The
+reply only reports whether the action was started. The leader's status shows when it has finished.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from splitbrain.cluster.pd.state import Change, Command, Evict, PdState
 
 
 class EvictLeader(msgspec.Struct, tag_field="verb", tag="evict-leader"):
-    """Transfer all leaders away from the store; with ``stop`` it may have leaders again."""
+    """Transfer all leaders away from a store. With ``stop``, allow it to have leaders again."""
 
     store: int
     stop: bool = False
@@ -40,7 +40,7 @@ class EvictLeader(msgspec.Struct, tag_field="verb", tag="evict-leader"):
 
 
 class SetStore(msgspec.Struct, tag_field="verb", tag="set-store"):
-    """``offline``: empty the store, then make it a tombstone; ``up``: cancel that."""
+    """Set a store's state. ``offline`` drains it and makes it a tombstone, and ``up`` cancels that."""
 
     store: int
     state: Literal["up", "offline"]
@@ -67,7 +67,7 @@ class MoveLeader(msgspec.Struct, tag_field="verb", tag="move-leader"):
 
 
 class MovePeer(msgspec.Struct, tag_field="verb", tag="move-peer", rename={"source": "from"}):
-    """Replace the region's peer on one store by a peer on store ``to``."""
+    """Move the region's peer from store ``source`` to store ``to``."""
 
     region: int
     source: int
@@ -78,16 +78,18 @@ class MovePeer(msgspec.Struct, tag_field="verb", tag="move-peer", rename={"sourc
         peer = info.region.peer_on(self.source)
         if peer is None or not view.accepts_peer(self.to, info):
             raise ValueError(
-                f"region {self.region} has no peer on store {self.source}, or store {self.to} has "
-                f"one, or is not up"
+                f"cannot move a peer of region {self.region} from store {self.source} to "
+                f"store {self.to}: the source must have a peer of the region, and the target "
+                "must be up and have none"
             )
         return replace_peer(view, "move-peer", Kind.ADMIN, info, peer, self.to)
 
 
 class SplitRegion(msgspec.Struct, tag_field="verb", tag="split-region"):
-    """Split at these keys (hexadecimal); none: in the middle.
+    """Split a region at these hexadecimal keys, or in the middle if there are none.
 
-    With a ``version``: only if the region still has it, so that a retry does not split twice.
+    If ``version`` is set, the region is only split if it still has that version. This keeps a retry
+    from splitting it twice.
     """
 
     region: int
@@ -105,8 +107,8 @@ class SplitRegion(msgspec.Struct, tag_field="verb", tag="split-region"):
 class MergeRegion(msgspec.Struct, tag_field="verb", tag="merge-region"):
     """Merge the region into an adjacent one.
 
-    Not started while one of them has an operator.  Then schedulers ignore both for a while, so that a
-    retry succeeds.
+    The merge is not started while either region has an operator. In that case, schedulers skip both
+    regions for a while so that a retry can succeed.
     """
 
     region: int
@@ -116,18 +118,18 @@ class MergeRegion(msgspec.Struct, tag_field="verb", tag="merge-region"):
         info = _region(view, self.region)
         neighbours = {each.region.id: each for each in view.regions.neighbours(self.region)}
         if self.into not in neighbours:
-            raise ValueError(f"region {self.into} is no neighbour of {self.region}")
+            raise ValueError(f"region {self.into} is not adjacent to region {self.region}")
         operator = merge_region(view, "merge-region", Kind.ADMIN, info, neighbours[self.into])
         if operator is None:
-            # Otherwise schedulers might keep one of them busy at every attempt.
+            # Otherwise, schedulers might keep one of the regions busy at every attempt.
             view.operators.pause_scheduling((self.region, self.into), view.now_ns)
         return operator
 
 
 class PlaceRanges(msgspec.Struct, tag_field="verb", tag="place-ranges"):
-    """Replace all placement rules; each one is (start, end, label, value).
+    """Replace all placement rules. Each rule is (start, end, label, value).
 
-    The bounds are hexadecimal.  Rules must be sent again to each new leader.
+    The bounds are hexadecimal. Rules must be sent again to each new leader.
     """
 
     rules: tuple[tuple[str, str, str, str], ...]
@@ -162,10 +164,10 @@ def run_verb(
     verb: str,
     arguments: Mapping[str, Any],
 ) -> Command | bool:
-    """Carry out one of :data:`LEADER_VERBS`.
+    """Run one of :data:`LEADER_VERBS`.
 
     Returns:
-        Whether it was started; or a command that must be proposed.
+        Whether the action was started, or a command that the caller must propose.
 
     Raises:
         ValueError: an argument is missing or invalid.

@@ -1,4 +1,4 @@
-"""Rare states of the placement driver; see :mod:`splitbrain.env.coverage`."""
+"""Coverage points for the placement driver. See :mod:`splitbrain.env.coverage`."""
 
 from __future__ import annotations
 
@@ -8,66 +8,73 @@ from splitbrain.env.coverage import CoveragePoint
 LEADS = CoveragePoint("pd-leads", "the placement driver has a new leader", moment=True)
 CLOCK_BEHIND = CoveragePoint(
     "pd-clock-behind",
-    "the next leader's clock is behind the timestamps of the last one",
+    "a new PD leader's clock is behind the previous leader's timestamps",
     moment=True,
 )
-CLOCK_SET_BACK = CoveragePoint(
-    "pd-clock-set-back", "the leader's wall clock falls behind its timestamps"
-)
+CLOCK_SET_BACK = CoveragePoint("pd-clock-set-back", "the PD leader's wall clock is set back")
 WINDOW_USED_UP = CoveragePoint(
-    "pd-window-used-up", "timestamps have to wait until the next window is stored", moment=True
+    "pd-window-used-up",
+    "timestamp requests must wait until PD has saved the next timestamp window",
+    moment=True,
 )
 WINDOW_NOT_SAVED = CoveragePoint(
-    "pd-window-not-saved", "the next window of timestamps cannot be proposed"
+    "pd-window-not-saved", "PD fails to propose the next timestamp window"
 )
 LOGICAL_FULL = CoveragePoint(
     "pd-logical-full",
-    "a millisecond has no timestamps left",
-    prevented="that takes 262,144 timestamps within a millisecond",
+    "PD runs out of timestamps within one millisecond",
+    prevented="this would take 262,144 timestamps in one millisecond",
 )
 DEPOSED_WAITING = CoveragePoint(
-    "pd-deposed-waiting", "a leader is deposed while clients wait for timestamps", moment=True
+    "pd-deposed-waiting",
+    "the PD leader is deposed while clients are waiting for timestamps",
+    moment=True,
 )
 CONFIRMED_TOO_LATE = CoveragePoint(
     "pd-confirmed-too-late",
-    "a leader is deposed between the confirmation and the timestamp",
-    prevented="the placement driver does both in one step",
+    "the PD leader is deposed between confirming its leadership and allocating a timestamp",
+    prevented="PD confirms its leadership and allocates the timestamp in the same step",
 )
 
 # Requests that change the state.
 CHANGE_OVERWRITTEN = CoveragePoint(
-    "pd-change-overwritten", "the entry of a waiting request is overwritten by another leader's"
+    "pd-change-overwritten", "another PD leader overwrites the log entry of a pending request"
 )
 CHANGE_SKIPPED = CoveragePoint(
-    "pd-change-skipped", "a snapshot covers a waiting request, whose outcome is unknown here"
+    "pd-change-skipped",
+    "a PD snapshot replaces the log entry of a pending request, so its outcome is unknown",
 )
 
 # Regions.
-HEARTBEAT_STALE = CoveragePoint(
-    "pd-heartbeat-stale", "a region's heartbeat is older than what is known"
-)
+HEARTBEAT_STALE = CoveragePoint("pd-heartbeat-stale", "PD rejects a stale region heartbeat")
 REGION_REPLACED = CoveragePoint(
-    "pd-region-replaced", "a region's heartbeat replaces others that overlap it"
+    "pd-region-replaced", "a region heartbeat replaces overlapping regions in PD's records"
 )
 TOO_EARLY = CoveragePoint(
-    "pd-not-prepared", "a new leader waits for heartbeats before it schedules anything"
+    "pd-not-prepared", "a new PD leader waits for heartbeats before it starts scheduling"
 )
 
 # Operators.
 OPERATOR_REPLACED = CoveragePoint(
-    "pd-operator-replaced", "a more urgent operator replaces another"
+    "pd-operator-replaced", "a PD operator is replaced by one with a higher priority"
 )
-OPERATOR_TIMEOUT = CoveragePoint("pd-operator-timeout", "an operator takes too long")
+OPERATOR_TIMEOUT = CoveragePoint("pd-operator-timeout", "a PD operator times out")
 OPERATOR_STALE = CoveragePoint(
-    "pd-operator-stale", "a region has changed so that its operator cannot go on", halfway=True
-)
-OPERATOR_REPEATED = CoveragePoint("pd-operator-repeated", "a step of an operator is sent again")
-JOINT_LEFT_BEHIND = CoveragePoint(
-    "pd-joint-left-behind",
-    "a region is in a joint configuration, and no operator runs",
+    "pd-operator-stale",
+    "a PD operator is canceled because its region has changed",
     halfway=True,
 )
-PEER_REPLACED = CoveragePoint("pd-peer-replaced", "the peer of a lost store is replaced")
+OPERATOR_REPEATED = CoveragePoint(
+    "pd-operator-repeated", "PD sends a step of an operator again"
+)
+JOINT_LEFT_BEHIND = CoveragePoint(
+    "pd-joint-left-behind",
+    "PD finds a region in a joint configuration with no running operator",
+    halfway=True,
+)
+PEER_REPLACED = CoveragePoint(
+    "pd-peer-replaced", "PD replaces a peer on a store that is down or offline"
+)
 STORE_EMPTIED = CoveragePoint(
-    "pd-store-emptied", "an offline store is empty, and becomes a tombstone"
+    "pd-store-emptied", "an offline store has been drained and becomes a tombstone"
 )

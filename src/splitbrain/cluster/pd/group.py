@@ -1,8 +1,8 @@
-"""One member of PD's own Raft group: log file, ticks, messages, and the replicated state.
+"""One member of PD's own Raft group: its log file, ticks, messages and replicated state.
 
-A callback state machine like a store (see ``store``), but with a single group, whose state is in
-memory.  Entries are applied as soon as they are committed.  The group reports applied entries and
-changes of the leadership by :class:`GroupCallbacks`.
+Like a store (see ``store``), it is a callback-driven state machine. Unlike a store, it has a single
+Raft group and keeps its state in memory. Entries are applied as soon as they are committed. Applied
+entries and leadership changes are reported through :class:`GroupCallbacks`.
 """
 
 from __future__ import annotations
@@ -28,31 +28,31 @@ LEADER = Role.LEADER
 
 
 class GroupCallbacks(Protocol):
-    """What the group calls when something has happened."""
+    """The callbacks through which a group reports events."""
 
     def on_elected(self) -> None:
-        """This member leads, and has applied the first entry of its term.
+        """Called when this member is the leader and has applied the first entry of its term.
 
-        So it has applied all entries of earlier leaders, and may serve requests.
+        It has then applied all entries from earlier leaders, and may serve requests.
         """
 
     def on_step_down(self) -> None:
-        """This member does not lead (any more); may be called repeatedly."""
+        """Called, possibly repeatedly, when this member is not the leader."""
 
     def on_applied(self, entry: Entry, command: Command | None, outcome: Any) -> None:
-        """``entry`` was applied, with this ``outcome``; ``command``: None if it has none."""
+        """Called after ``entry`` is applied. ``command`` is None if the entry has no command."""
 
     def on_snapshot(self, index: int) -> None:
-        """A snapshot has replaced all entries up to ``index``."""
+        """Called after a snapshot has replaced all entries up to ``index``."""
 
     def on_confirmed(self, context: bytes) -> None:
-        """A majority has confirmed that this member led at the call of ``confirm_leadership``."""
+        """Called when a majority has confirmed a ``confirm_leadership`` request."""
 
     def on_unconfirmed(self, context: bytes) -> None:
-        """There will be no confirmation for this ``context``."""
+        """Called when the ``confirm_leadership`` request with this ``context`` has failed."""
 
     def on_tick(self) -> None:
-        """A tick has passed."""
+        """Called on every tick."""
 
 
 def _restored_state(stored: Stored) -> RestoredState:
@@ -65,12 +65,13 @@ class Group:
     """One replica of PD's state, and its Raft core.
 
     Attributes:
-        state: the replicated state as applied here.
-        raft: None until the log has been read and is durable.
+        state: the replicated state, as applied on this member.
+        raft: the Raft core, or None until the log has been read and is durable.
         elections: how many elections this member has won.
-        serving_term: the last term in which it has led with all entries of earlier leaders applied.
-        snapshot_index: the last entry that the last snapshot covers.
-        member: this replica, for ``invariants``.
+        serving_term: the last term in which this member was the leader and had applied all entries
+            from earlier leaders.
+        snapshot_index: the index of the last entry in the latest snapshot.
+        member: this replica's handle for ``invariants``.
     """
 
     def __init__(
@@ -94,11 +95,13 @@ class Group:
     # -- start -----------------------------------------------------------------------------------
 
     def start(self) -> None:
-        """Read the log; join the group when its content is durable."""
+        """Read the log, and join the group once the log's content is durable."""
         self._file.open(lambda: self._on_recovered(self._log.stored()))
         self._file.start()
         if self._file.torn_bytes:
-            self._env.log(f"pd: cut {self._file.torn_bytes} bytes of a torn tail off the log")
+            self._env.log(
+                f"pd: removed a torn tail of {self._file.torn_bytes} bytes from the log"
+            )
 
     def _on_recovered(self, stored: Stored) -> None:
         config, env, meta = self._config, self._env, stored.snapshot.meta
@@ -111,7 +114,7 @@ class Group:
         self.raft = Raft(config.raft(), restored, stream)
         self.member.on_join(self.raft, lambda node: node, env.clock.monotonic_ns)
         env.event("pd-start", term=stored.hard_state.term, snapshot=meta.index)
-        # Members that start together must not tick together: see ``store``.
+        # Members that start together must not tick in lockstep. See ``store``.
         phase_ns = int(stream.random() * config.tick_ns)
         self._next_tick_ns = env.clock.monotonic_ns() - phase_ns
         self._arm_tick()
@@ -124,7 +127,7 @@ class Group:
     # -- ticks and messages ----------------------------------------------------------------------
 
     def _arm_tick(self) -> None:
-        """Schedule the next tick; after a pause there is one tick, not all missed ones."""
+        """Schedule the next tick. Ticks that were missed during a pause are skipped."""
         clock, tick_ns = self._env.clock, self._config.tick_ns
         missed_ticks = max(0, (clock.monotonic_ns() - self._next_tick_ns) // tick_ns)
         self._next_tick_ns += (missed_ticks + 1) * tick_ns
@@ -149,34 +152,36 @@ class Group:
 
     @property
     def leader(self) -> str:
-        """The leader, as far as this member knows; empty if unknown."""
+        """The last known leader, or empty."""
         return "" if self.raft is None else self.raft.leader
 
     def can_serve(self) -> bool:
-        """Does this member lead, and has it applied all entries of earlier leaders?"""
+        """Whether this member is the leader and has applied all entries from earlier leaders."""
         raft = self.raft
         return raft is not None and raft.role is LEADER and self.serving_term == raft.term
 
     def not_leader_error(self) -> PdError:
-        """The error for requests to a member that does not lead."""
+        """Return the error for a request that this member cannot serve as the leader."""
         if self.raft is not None and self.raft.role is LEADER:
-            return PdBusy("the leader is not ready: new, or handing over")
+            return PdBusy(
+                "the leader is not ready: it was just elected or is transferring leadership"
+            )
         return PdNotLeader(self.leader)
 
     def propose(self, command: Command) -> tuple[int, int] | None:
-        """(index, term) of the entry; None: refused before it was appended."""
+        """Propose a command. Return its entry's (index, term), or None if it was not appended."""
         return None if self.raft is None else self.raft.propose(encode_command(command))
 
     def confirm_leadership(self, context: bytes) -> None:
-        """Let a majority confirm this leader; then call ``on_confirmed``, or ``on_unconfirmed``."""
+        """Confirm leadership with a majority, then call ``on_confirmed`` or ``on_unconfirmed``."""
         raft = self.raft
         if raft is None or not raft.read_index(context, self._env.clock.monotonic_ns()):
             self._callbacks.on_unconfirmed(context)
 
-    # -- work of the Raft core -------------------------------------------------------------------
+    # -- processing the Raft core's output -------------------------------------------------------
 
     def work(self) -> None:
-        """Process everything that the core has ready, then send its messages."""
+        """Process all pending output of the Raft core, then send its messages."""
         raft = self.raft
         if raft is None:
             return
@@ -195,7 +200,7 @@ class Group:
             if ready.soft_state.role is not LEADER:
                 self._callbacks.on_step_down()
             else:
-                # The last entry is the empty one of its new term.
+                # The last entry is the no-op of the new term.
                 self.member.on_elected(raft.term, self._env.node, raft.last_index - 1, bool)
         self._persist(raft, ready)
         self._post(ready.messages)
@@ -220,7 +225,7 @@ class Group:
             self._log.append(ready.hard_state, ready.entries, sync=ready.must_sync, done=done)
 
     def _on_persisted(self, raft: Raft, ready: Ready) -> None:
-        """``ready`` and all before it are durable; ``work`` follows."""
+        """Called when ``ready`` and all earlier ones are durable. ``work`` runs afterwards."""
         if self._failpoints.armed and ready.must_sync:
             self._failpoints.reach("pd-after-persist")
         self._post(ready.after_persist)
@@ -263,7 +268,7 @@ class Group:
         return self._file.size
 
     def compact(self) -> None:
-        """Replace the log by a snapshot of the state."""
+        """Replace the log with a snapshot of the state."""
         raft = self.raft
         assert raft is not None
         snapshot = Snapshot(raft.applied_meta(), self.state.snapshot())
@@ -273,7 +278,7 @@ class Group:
         self._env.event("pd-compact", index=index, first=raft.first_index)
 
     def _install_snapshot(self, raft: Raft, snapshot: Snapshot) -> None:
-        """Restore a leader's snapshot; ``_persist`` has stored it in the log file."""
+        """Restore a snapshot from the leader, which ``_persist`` has already written to the log."""
         index = self.snapshot_index = snapshot.meta.index
         self.member.on_snapshot_installed(index)
         self.state.restore(snapshot.data)

@@ -1,4 +1,4 @@
-"""Invariants of the placement driver's members; see :mod:`splitbrain.env.coverage`."""
+"""Invariants of the placement driver. See :mod:`splitbrain.env.coverage`."""
 
 from __future__ import annotations
 
@@ -18,22 +18,24 @@ STATE = Agreement(
 )
 TIMESTAMP = Frontier(
     "timestamp-order",
-    "the placement driver gives a timestamp below one that it had given before the request",
+    "the placement driver returns a timestamp below one that it had allocated before the "
+    "request arrived",
 )
 """Values are (physical, logical)."""
 TIMESTAMP_BEYOND_BOUND = Condition(
     "timestamp-beyond-bound",
-    "the placement driver gives a timestamp above the bound that a majority has stored",
+    "the placement driver returns a timestamp above the upper bound that a majority has saved",
 )
 STORED_BOUND = Succession(
     "outdated-bound",
-    "the placement driver's leader of term {} begins below the bound of an earlier one",
+    "the placement driver's leader in term {} starts below an earlier leader's upper bound "
+    "for timestamps",
 )
-REPEATED_ID = Condition("repeated-id", "the placement driver gives id {} twice")
+REPEATED_ID = Condition("repeated-id", "the placement driver allocates id {} twice")
 
 
 def note_ids(ids: Iterable[int]) -> None:
-    """A leader allocates these ids, for a store or for one of its operators."""
+    """Record that a leader has allocated these ids for a store or an operator."""
     visits = watched()
     if visits is None:
         return
@@ -44,6 +46,6 @@ def note_ids(ids: Iterable[int]) -> None:
 
 
 def note_state(index: int, state: PdState) -> None:
-    """A member has this state after the entry at ``index``, applied or from a snapshot."""
+    """Record a member's state at ``index``, whether it was applied or restored from a snapshot."""
     if watched() is not None:
         STATE.state((index,), hash(state.snapshot()))

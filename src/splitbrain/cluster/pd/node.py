@@ -1,12 +1,12 @@
-"""One member of the placement driver, a callback state machine over one Env.
+"""One placement driver (PD) member: a callback-driven state machine on top of an Env.
 
-    request --leader?--+-- query: from the leader's memory ------------------------------> answer
-                       +-- timestamps: a majority confirms the leader (one round a turn) -> answer
-                       +-- ids: from a block reserved in the log --------------------------> answer
-                       +-- change: proposed to the log, and applied -----------------------> answer
+    request --leader?--+-- query: read from the leader's memory ----------------------------> reply
+                       +-- timestamps: a majority confirms the leader (one round per turn) -> reply
+                       +-- ids: taken from a block reserved in the log ---------------------> reply
+                       +-- change: proposed to the log, and applied ------------------------> reply
 
-Only the log decides the outcome of changes: a leader that steps down refuses only those that it has not
-proposed.
+The log alone determines the outcome of a change. A leader that steps down rejects only the changes
+that it has not proposed yet.
 """
 
 from __future__ import annotations
@@ -45,10 +45,11 @@ from splitbrain.env import Env
 
 
 class IdAllocator:
-    """The reserved ids of one leader.
+    """The ids that one leader has reserved.
 
-    A block belongs to the leader in whose term it was reserved.  When that leader ends, the remaining
-    ids of the block are never used.  So no majority has to confirm the leader when it allocates ids.
+    A block of ids belongs to the leader in whose term it was reserved. When that leader steps down,
+    the rest of the block is never used. A leader can therefore allocate ids without confirming its
+    leadership.
 
     >>> ids = IdAllocator(block=10)
     >>> ids.take(2), ids.reservation_size(2)
@@ -63,21 +64,21 @@ class IdAllocator:
         self.drop()
 
     def drop(self) -> None:
-        """Drop the block: this member no longer leads."""
+        """Discard the block, because this member is no longer the leader."""
         self._next = self._end = 0
         self._reserving = False
 
     def take(self, count: int) -> int | None:
-        """Allocate ``count`` consecutive ids; returns the LAST, or None if the block is too small."""
+        """Allocate ``count`` consecutive ids. Return the last one, or None if too few are left."""
         if self._next + count > self._end:
             return None
         self._next += count
         return self._next - 1
 
     def reservation_size(self, count: int) -> int | None:
-        """How many ids to reserve now so that ``count`` can be taken.
+        """Return how many ids to reserve so that ``count`` can be allocated.
 
-        None if there are enough, or if a reservation is in progress.
+        Return None if there are already enough, or if a reservation is in progress.
         """
         if self._reserving or self._next + count <= self._end:
             return None
@@ -85,11 +86,11 @@ class IdAllocator:
         return max(self._block, count)
 
     def on_reservation_refused(self) -> None:
-        """The reservation could not be proposed."""
+        """Record that the reservation could not be proposed."""
         self._reserving = False
 
     def add_block(self, start: int, end: int) -> None:
-        """The ids [start, end) are reserved for this leader."""
+        """Record that the ids in [start, end) are reserved for this leader."""
         self._reserving = False
         if start != self._end:
             self._next = start
@@ -104,7 +105,7 @@ MAX_REGIONS_PER_SAVE = 256
 
 
 class PdNode:
-    """One member.  ``start`` it once; the Env does the rest."""
+    """One PD member. After ``start``, it is driven by callbacks from the Env."""
 
     def __init__(
         self,
@@ -128,13 +129,13 @@ class PdNode:
             env.event,
         )
         self._cluster: Cluster | None = None
-        """None while this member does not lead."""
+        """None while this member is not the leader."""
         self._ids = IdAllocator(config.id_block)
         self._ids_queue: deque[tuple[Waiting, int]] = deque()
         self._pending_changes: dict[int, dict[int, Waiting]] = {}
-        """Requests that wait for a log entry, by its index and term."""
+        """The requests that are waiting for a log entry, by the entry's index and term."""
         self._watchers: list[tuple[int, Waiting]] = []
-        """Deadlines and requests of clients that wait for a change; all have the latest revision."""
+        """The (deadline, request) of each client that is waiting for the next topology change."""
         self._flush_armed = False
         self._next_schedule_ns = 0
 
@@ -144,12 +145,14 @@ class PdNode:
     # -- requests --------------------------------------------------------------------------------
 
     def on_message(self, sender: str, message: Any) -> None:
-        """A message of another member, or a request, has arrived."""
+        """Handle a request, or a message from another member."""
         if type(message) is PdRaftBatch:
             self._group.receive(message)
             return
         if type(message) not in PD_MESSAGES:
-            raise TypeError(f"pd {self._env.node}: cannot take a {type(message).__name__}")
+            raise TypeError(
+                f"PD member {self._env.node} cannot handle a {type(message).__name__} message"
+            )
         call = Waiting(self._env.transport, sender, message)
         error = self._refusal(message)
         if error is not None:
@@ -168,10 +171,13 @@ class PdNode:
             self._arm_flush()
 
     def _refusal(self, request: Any) -> PdError | None:
-        """Why this member does not serve ``request`` now."""
+        """Return the error with which ``request`` must be rejected, if any."""
         wanted_id, own_id = request.cluster_id, self._config.cluster_id
         if wanted_id not in (0, own_id):
-            text = f"pd: refused a {type(request).__name__} for cluster {wanted_id}; this is {own_id}"
+            text = (
+                f"pd: rejected a {type(request).__name__} for cluster {wanted_id} (this is "
+                f"cluster {own_id})"
+            )
             self._log.warn("wrong-cluster", text)
             return ClusterMismatch(wanted_id, own_id)
         if type(request) is pd.GetMembers:
@@ -179,7 +185,7 @@ class PdNode:
         if not self._group.can_serve():
             return self._group.not_leader_error()
         if self._pending_count() >= self._config.max_pending:
-            return PdBusy(f"{self._pending_count()} requests wait")
+            return PdBusy(f"{self._pending_count()} requests are pending")
         return None
 
     def _pending_count(self) -> int:
@@ -187,9 +193,9 @@ class PdNode:
         return queued + len(self._oracle)
 
     def _handle_request(self, call: Waiting) -> Any:
-        """The reply; None if it follows later, or was already sent."""
+        """Return the reply, or None if it has already been sent or will be sent later."""
         request, cluster = call.request, self._cluster
-        assert cluster is not None, "leads without a cluster"
+        assert cluster is not None, "the leader has no cluster view"
         if type(request) in QUERIES:
             return answer_query(cluster, request, self._oracle.now_ms())
         now_ns = self._env.clock.monotonic_ns()
@@ -219,13 +225,18 @@ class PdNode:
 
     def _take_ids(self, call: Waiting, count: int) -> None:
         if not 1 <= call.request.count <= count <= MAX_IDS_PER_REQUEST:
-            call.refuse(PdInvalid(f"{count} ids at once"))
+            call.refuse(
+                PdInvalid(
+                    f"cannot allocate {count} ids in one request: expected 1 to "
+                    f"{MAX_IDS_PER_REQUEST}"
+                )
+            )
             return
         self._ids_queue.append((call, count))
         self._serve_ids()
 
     def _allocate_ids(self, count: int) -> int | None:
-        """The last of ``count`` consecutive ids; None if another block must be reserved first."""
+        """Allocate ``count`` ids. Return the last, or None if a new block must be reserved first."""
         last = self._ids.take(count)
         if last is not None:
             invariants.note_ids(range(last - count + 1, last + 1))
@@ -257,7 +268,7 @@ class PdNode:
         return None
 
     def _answer_watchers(self, now_ns: int = -1) -> None:
-        """Answer watchers if there are changes, or if their deadline has passed at ``now_ns``."""
+        """Reply to watchers if there are changes, or if their deadline has passed at ``now_ns``."""
         cluster = self._cluster
         if cluster is None or not self._watchers:
             return
@@ -273,7 +284,12 @@ class PdNode:
     def _propose_change(self, call: Waiting) -> None:
         request = call.request
         if isinstance(request, pd.SetStoreState) and request.state is StoreState.TOMBSTONE:
-            call.refuse(PdInvalid("a store is a tombstone when it is empty: wait"))
+            call.refuse(
+                PdInvalid(
+                    "cannot make a store a tombstone directly. Set it offline, and wait until "
+                    "it is empty."
+                )
+            )
             return
         position = self._group.propose(Change(request, self._oracle.now_ms()))
         if position is None:
@@ -283,7 +299,7 @@ class PdNode:
             self._pending_changes.setdefault(index, {})[term] = call
 
     def on_applied(self, entry: Entry, command: Command | None, outcome: Any) -> None:
-        """Answer the request that has proposed ``entry``; refuse those whose entries it overwrites."""
+        """Reply to the request that proposed ``entry``, and reject those that it overwrote."""
         if self._group.can_serve() and isinstance(command, SaveWindow):
             self._oracle.on_window_saved(command.until_ms)
         elif self._group.can_serve() and isinstance(command, ReserveIds):
@@ -303,7 +319,7 @@ class PdNode:
         self._answer_watchers()
 
     def on_snapshot(self, index: int) -> None:
-        """A snapshot has replaced entries up to ``index``: the outcome of their requests is unknown."""
+        """Fail the requests up to a snapshot's ``index`` with an unknown outcome."""
         for position in sorted(each for each in self._pending_changes if each <= index):
             for call in self._pending_changes.pop(position).values():
                 coverage.CHANGE_SKIPPED.reached()
@@ -312,7 +328,7 @@ class PdNode:
     # -- leadership ------------------------------------------------------------------------------
 
     def on_elected(self) -> None:
-        self.on_step_down()  # from an earlier term, if that was not reported
+        self.on_step_down()  # in case an earlier step-down was not reported
         self._oracle.on_elected()
         state, now_ns = self._group.state, self._env.clock.monotonic_ns()
         raft = self._group.raft
@@ -323,7 +339,7 @@ class PdNode:
         self._arm_flush()
 
     def on_step_down(self) -> None:
-        """Refuse requests that are not in the log; the log decides the outcome of the others."""
+        """Reject the requests that are not in the log. The log decides the outcome of the others."""
         self._oracle.on_step_down()
         calls = [call for call, _ in self._ids_queue] + [call for _, call in self._watchers]
         self._ids_queue.clear()
@@ -345,7 +361,7 @@ class PdNode:
             self._env.clock.call_at(self._env.clock.monotonic_ns(), self._flush)
 
     def _flush(self) -> None:
-        """At the end of a turn: confirm the leadership, and propose what must be stored."""
+        """Finish an event loop turn: confirm leadership, and propose any state that must be saved."""
         self._flush_armed = False
         if self._cluster is not None and self._group.can_serve():
             self._oracle.end_turn()
@@ -370,8 +386,8 @@ class PdNode:
     def _propose_reservations(self, cluster: Cluster) -> None:
         """Propose the next timestamp window, more ids, and changed regions."""
         self._oracle.save_next_window()
-        # Reserve enough ids for all waiting requests, or else the queue might grow for ever.  Without
-        # any, reserve enough for a round of the schedulers.
+        # Reserve enough ids for all pending requests, or the queue could grow without bound. If
+        # there are none, reserve enough for one round of the schedulers.
         requested_count = sum(count for _, count in self._ids_queue)
         needed_count = requested_count or min(64, self._config.id_block)
         size = self._ids.reservation_size(needed_count)
@@ -386,7 +402,7 @@ class PdNode:
     # -- control ---------------------------------------------------------------------------------
 
     def status(self) -> Mapping[str, Any]:
-        """The status of this member; JSON-able."""
+        """Return this member's status as JSON-compatible data."""
         group, oracle, probes = self._group, self._oracle, dict(self._oracle.probes)
         if group.raft is None:
             return {"node": self._env.node, "role": "recovering", "probes": probes}
@@ -409,19 +425,20 @@ class PdNode:
         return status
 
     def control(self, verb: str, arguments: Mapping[str, Any]) -> Mapping[str, Any]:
-        """Carry out a verb; ``started`` in the reply: whether it was started.
+        """Run a control verb. ``started`` in the reply reports whether the action was started.
 
         status           see :meth:`status`
         failpoint-...    see ``failpoints``
-        dump             the applied index of this member, and a hash of its state
-        compact          replace the log by a snapshot
+        dump             return this member's applied index and a hash of its state
+        compact          replace the log with a snapshot
         campaign         start an election
         transfer-leader  transfer PD's own leadership to the member ``to``
-        regions          all regions that the leader knows, JSON-able
+        regions          return all regions in the leader's view
         others           see ``control``
 
         Raises:
-            ValueError: unknown verb, invalid argument, or this member is not the leader.
+            ValueError: the verb is unknown, an argument is invalid, or the verb requires the leader
+                and this member is not the leader.
         """
         if verb == "status":
             return self.status()
@@ -429,7 +446,7 @@ class PdNode:
             return self._failpoints.control(verb, arguments)
         group, raft = self._group, self._group.raft
         if raft is None:
-            raise ValueError(f"pd {self._env.node} is recovering; ask again")
+            raise ValueError(f"PD member {self._env.node} is recovering; try again later")
         reply: Mapping[str, Any]
         match verb:
             case "dump":
@@ -443,7 +460,9 @@ class PdNode:
             case "transfer-leader":
                 to = arguments.get("to")
                 if to not in self._config.nodes:
-                    raise ValueError(f"{verb}: to={to!r} is no member of the placement driver")
+                    raise ValueError(
+                        f"{verb}: to={to!r} is not a member of the placement driver"
+                    )
                 reply = {"started": raft.transfer_leader(to)}
             case _:
                 reply = self._run_leader_verb(verb, arguments)
@@ -451,17 +470,18 @@ class PdNode:
         return reply
 
     def _run_leader_verb(self, verb: str, arguments: Mapping[str, Any]) -> Mapping[str, Any]:
-        """Carry out a verb that only the leader supports."""
+        """Run a verb that only the leader supports."""
         if verb not in ("regions", *LEADER_VERBS):
             own_verbs = "status, dump, compact, campaign, transfer-leader, regions"
             raise ValueError(
-                f"unknown verb {verb!r}; known: {own_verbs}, {', '.join(LEADER_VERBS)}"
+                f"unknown verb {verb!r}: expected one of {own_verbs}, {', '.join(LEADER_VERBS)}"
             )
         cluster = self._cluster
         if cluster is None:
-            leader = self._group.leader or "no member that it knows"
+            leader = self._group.leader or "unknown"
             raise ValueError(
-                f"{verb}: {self._env.node} does not lead the placement driver, but {leader}; ask there"
+                f"{verb}: {self._env.node} does not lead the placement driver. Send the "
+                f"command to the leader (currently {leader})."
             )
         if verb == "regions":
             regions = [msgspec.to_builtins(info.to_pd_region()) for info in cluster.regions]
@@ -474,7 +494,7 @@ class PdNode:
 
 
 def _split_ids(ids: range, count: int) -> tuple[SplitIds, ...]:
-    """Divide ``ids`` into ``count`` equal parts: the id of a region, then those of its peers."""
+    """Divide ``ids`` into ``count`` equal parts, each a region id followed by its peer ids."""
     size = len(ids) // count
     id_ranges = [ids[start : start + size] for start in range(0, len(ids), size)]
     return tuple(SplitIds(id_range[0], tuple(id_range[1:])) for id_range in id_ranges)

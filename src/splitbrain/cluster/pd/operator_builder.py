@@ -1,8 +1,8 @@
-"""Chooses stores, and builds operators that move a leader, change a region's peers, or merge regions.
+"""Chooses stores, and builds the operators that move leaders, change peers and merge regions.
 
-All operators preserve a majority at each step.  A new peer is a learner until it has caught up.  One
-joint change replaces a voter by another.  Without joint changes, or if there is only one voter, the new
-one is added first.
+Every step of an operator preserves a majority. A new peer is a learner until it has caught up. A
+single joint change then swaps it with the old voter. If joint changes are disabled, or there is
+only one voter, the new voter is added before the old one is removed.
 """
 
 from __future__ import annotations
@@ -32,28 +32,29 @@ from splitbrain.cluster.pd.operators import (
 from splitbrain.cluster.pd.regions import RegionInfo, RegionTree
 from splitbrain.cluster.pd.state import PdState
 
-# -- the liveness of stores --------------------------------------------------------------------
+# -- store liveness ----------------------------------------------------------------------------
 
 
 NO_STATS = StoreStats()
 
 
 class Liveness(enum.StrEnum):
-    """Whether a store is alive, by the time since its last heartbeat."""
+    """A store's liveness, based on the time since its last heartbeat."""
 
     LIVE = "live"
     DISCONNECTED = "disconnected"
-    """It gets no new peers, and is expected to return."""
+    """The store receives no new peers, but is expected to return."""
     DOWN = "down"
-    """Its peers are replaced."""
+    """The store's peers are replaced."""
 
 
 class Stores:
-    """The heartbeats that one leader has received.  The stores themselves are in ``PdState``.
+    """The store heartbeats that one leader has received. Store metadata is in ``PdState``.
 
-    A store's *state* (up, offline, tombstone) is the intended one, and replicated.  Its *liveness*
-    depends on the time since its last heartbeat, and only the current leader knows it.  A new leader
-    assumes that every store has just sent a heartbeat; otherwise it would replace all of them at once.
+    A store's *state* (up, offline or tombstone) is set by an administrator or by PD, and is
+    replicated. Its *liveness* depends on the time since its last heartbeat, and is tracked only by
+    the current leader. A new leader assumes that every store has just sent a heartbeat, because it
+    would otherwise replace all of them immediately.
     """
 
     def __init__(self, config: PdConfig, state: PdState, now_ns: int) -> None:
@@ -68,7 +69,7 @@ class Stores:
         self._stats[store_id] = stats
 
     def has_reported(self, store_id: int) -> bool:
-        """Has this store sent a heartbeat to this leader?"""
+        """Whether the store has sent a heartbeat to this leader."""
         return store_id in self._heartbeat_ns
 
     def get(self, store_id: int) -> StoreMeta | None:
@@ -78,12 +79,12 @@ class Stores:
         return self._stats.get(store_id, NO_STATS)
 
     def all(self) -> Iterator[StoreMeta]:
-        """All stores, by id."""
+        """Yield all stores, ordered by id."""
         for store_id in sorted(self._state.stores):
             yield self._state.stores[store_id]
 
     def liveness(self, store_id: int, now_ns: int) -> Liveness:
-        """By the time since its last heartbeat."""
+        """Classify a store by the time since its last heartbeat."""
         silent_ns = now_ns - self._heartbeat_ns.get(store_id, self._start_ns)
         if silent_ns > self._config.store_down_ns:
             return Liveness.DOWN
@@ -92,7 +93,7 @@ class Stores:
         return Liveness.LIVE
 
     def usable_stores(self, now_ns: int) -> list[int]:
-        """The ids of stores that are up and live: sources and targets of schedulers."""
+        """Return the ids of the stores that schedulers may use, which are both up and live."""
         return [
             store_id
             for store_id in self.live_stores(now_ns)
@@ -100,7 +101,7 @@ class Stores:
         ]
 
     def live_stores(self, now_ns: int) -> list[int]:
-        """The ids of stores that send heartbeats, including offline ones."""
+        """Return the ids of the stores that are sending heartbeats, including offline ones."""
         return [s.id for s in self.all() if self.liveness(s.id, now_ns) is Liveness.LIVE]
 
 
@@ -117,7 +118,11 @@ class Rule(msgspec.Struct, frozen=True):
 
 
 class Placement:
-    """All rules; their ranges do not overlap.
+    """A set of placement rules with non-overlapping ranges.
+
+    A region is split wherever a rule starts or ends. Its replicas are then moved to stores with the
+    rule's label, provided that there are enough such stores. Rules are not replicated, so they must
+    be sent again to each new leader.
 
     >>> from splitbrain.cluster.messages.region import Epoch
     >>> east = Rule(b"e", b"f", "zone", "east")
@@ -126,24 +131,20 @@ class Placement:
     True
     >>> placement.boundary(Region(1, b"a", b"", Epoch()))
     b'e'
-
-    A region is split where a rule begins or ends.  Then its replicas are moved to stores with the
-    label, as far as there are enough of them.  Rules are not replicated: they must be sent again to
-    each new leader.
     """
 
     def __init__(self, rules: Iterable[Rule] = ()) -> None:
         self._rules = tuple(rules)
 
     def rule(self, region: Region) -> Rule | None:
-        """The rule that covers all keys of the region, if any."""
+        """Return the rule that covers all keys of the region, if any."""
         for rule in self._rules:
             if rule.start <= region.start and b"" != region.end <= rule.end:
                 return rule
         return None
 
     def boundary(self, region: Region) -> bytes | None:
-        """The first key inside the region at which a rule begins or ends."""
+        """Return the first key inside the region at which a rule starts or ends, if any."""
         bounds = (bound for rule in self._rules for bound in (rule.start, rule.end))
         inside = (b for b in bounds if region.start < b and (not region.end or b < region.end))
         return min(inside, default=None)
@@ -153,21 +154,21 @@ class Placement:
 
 
 LOW_SPACE = 0.2
-"""A store with less than this share of free space gets no new peers."""
+"""A store with less than this fraction of free space receives no new peers."""
 
 AllocateIds = Callable[[int], int | None]
-"""Allocates ``count`` ids, see ``IdAllocator.take``."""
+"""A function that allocates ``count`` ids. See ``IdAllocator.take``."""
 
 
 class ClusterView:
-    """The cluster for checkers and schedulers, including the effect of running operators.
+    """The cluster as checkers and schedulers see it, including the effect of running operators.
 
     Attributes:
-        usable_stores: stores that are up and live.
-        leaders: how many leaders each store will have when all operators are done.
-        peers: how many peers it will have.
-        sizes: how many bytes it will have; see ``RegionInfo.weight_bytes``.
-        evict_leader_stores: stores that must not have leaders.
+        usable_stores: the stores that are up and live.
+        leaders: how many leaders each store will have when all operators have finished.
+        peers: how many peers each store will have.
+        sizes: how many bytes each store will hold. See ``RegionInfo.weight_bytes``.
+        evict_leader_stores: the stores that must not have leaders.
     """
 
     def __init__(
@@ -214,7 +215,7 @@ class ClusterView:
         self.peers.update(peers)
         self.sizes.update({store_id: size * count for store_id, count in peers.items()})
 
-    # -- choice of a store -----------------------------------------------------------------------
+    # -- choosing a store ------------------------------------------------------------------------
 
     def accepts_peer(self, store_id: int, info: RegionInfo) -> bool:
         if store_id not in self.usable_stores or info.region.peer_on(store_id) is not None:
@@ -230,11 +231,11 @@ class ClusterView:
     def isolation_penalty(
         self, info: RegionInfo, store_id: int, others: Iterable[int]
     ) -> tuple[int, ...]:
-        """How badly a peer on this store is isolated from those on ``others``; smaller is better.
+        """Score how poorly this store is isolated from ``others``. A lower tuple is better.
 
-        First 1 if a placement rule forbids the store, else 0.  Then, from the widest label to the
-        narrowest, how many of ``others`` share the store's location.  Stores without a label share
-        nothing.
+        The first item is 1 if a placement rule forbids the store, and 0 otherwise. The remaining
+        items count how many of ``others`` share the store's location, from the widest label to the
+        narrowest. Stores without a label never share a location.
         """
         own_meta = self.stores.get(store_id)
         rule = self.placement.rule(info.region)
@@ -250,7 +251,7 @@ class ClusterView:
         return (int(is_misplaced), *shared)
 
     def best_target(self, info: RegionInfo, others: Iterable[int]) -> int | None:
-        """The best store for a new peer: far from ``others``, and with little data."""
+        """Choose the store for a new peer: far from ``others``, and with little data."""
         stores = list(others)
         candidates = [
             store_id for store_id in self.usable_stores if self.accepts_peer(store_id, info)
@@ -266,7 +267,7 @@ class ClusterView:
         )
 
     def best_leader(self, info: RegionInfo, except_stores: Iterable[int] = ()) -> int | None:
-        """The best store to transfer the leadership to: the one with the fewest leaders."""
+        """Choose the target of a leader transfer: the eligible store with the fewest leaders."""
         excluded = {info.leader_store, *except_stores} | self.evict_leader_stores
         candidates = [
             peer.store_id
@@ -281,7 +282,7 @@ class ClusterView:
         )
 
     def new_peer(self, store_id: int) -> Peer | None:
-        """A new learner; None if no id is available now."""
+        """Create a learner, or return None if no id is currently available."""
         peer_id = self.allocate_ids(1)
         return None if peer_id is None else Peer(peer_id, store_id, PeerRole.LEARNER)
 
@@ -302,14 +303,14 @@ def _operator(name: str, kind: Kind, info: RegionInfo, *goals: Goal) -> Operator
 
 
 def move_leader(name: str, kind: Kind, info: RegionInfo, to: int) -> Operator:
-    """Transfer the leadership to the peer on store ``to``."""
+    """Build an operator that transfers leadership to the peer on store ``to``."""
     return _operator(name, kind, info, TransferLeader(to))
 
 
 def add_peer(
     view: ClusterView, name: str, kind: Kind, info: RegionInfo, to: int
 ) -> Operator | None:
-    """Add a voter on store ``to``; None if no id is available now."""
+    """Build an operator that adds a voter on store ``to``. Return None if no id is available."""
     peer = view.new_peer(to)
     if peer is None:
         return None
@@ -319,7 +320,7 @@ def add_peer(
 def remove_peer(
     view: ClusterView, name: str, kind: Kind, info: RegionInfo, peer: Peer
 ) -> Operator | None:
-    """Remove a peer; if it is the leader, transfer the leadership first."""
+    """Build an operator that removes a peer, after transferring leadership away if necessary."""
     goals: list[Goal] = []
     if info.leader_store == peer.store_id:
         leader = view.best_leader(info)
@@ -333,7 +334,10 @@ def remove_peer(
 def replace_peer(
     view: ClusterView, name: str, kind: Kind, info: RegionInfo, old: Peer, to: int
 ) -> Operator | None:
-    """Replace ``old`` by a peer on store ``to``; None if no other peer can lead, or without an id."""
+    """Build an operator that replaces ``old`` with a peer on store ``to``.
+
+    Return None if no other peer can take over as the leader, or if no id is available.
+    """
     handover: tuple[Goal, ...] = ()
     is_only_voter = all(
         peer.id == old.id or peer.role is not PeerRole.VOTER for peer in info.region.peers
@@ -359,9 +363,9 @@ def replace_peer(
 def merge_region(
     view: ClusterView, name: str, kind: Kind, info: RegionInfo, target: RegionInfo
 ) -> Operator | None:
-    """Move the region's peers to the stores of its neighbour ``target``, then merge the two.
+    """Build an operator that moves a region's peers to the stores of ``target`` and merges the two.
 
-    None if one of the regions is not healthy or has an operator, or if no id is available now.
+    Return None if either region is unhealthy or has an operator, or if no id is available.
     """
     if not (is_healthy(view, info) and is_healthy(view, target)):
         return None
@@ -379,7 +383,7 @@ def merge_region(
 
 
 def is_healthy(view: ClusterView, info: RegionInfo) -> bool:
-    """Does the region have all its peers, as up-to-date voters, and no operator?"""
+    """Whether the region has all its peers, all are up-to-date voters, and it has no operator."""
     peers = info.region.peers
     return (
         len(peers) == view.config.replicas

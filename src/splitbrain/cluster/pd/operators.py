@@ -1,23 +1,24 @@
-"""Operators: plans for one region, carried out step by step with its heartbeats.
+"""Operators: plans for one region, which are executed step by step through its heartbeats.
 
-A checker (the region is broken), a scheduler (the cluster is not balanced) or an administrator
-creates an operator.  A region has at most one; a more urgent one replaces another.  Each heartbeat
-of the region advances it: goals that are reached are skipped, and the reply contains the next step.
-The step is repeated after a while if its goal is not reached.  An operator ends with
+An operator is created by a checker (to repair a region), by a scheduler (to balance the cluster) or
+by an administrator. A region has at most one operator, and one with a higher priority replaces the
+current one. On each heartbeat, the operator skips the goals that have been reached, and returns the
+next step in the reply. If a goal is not reached in time, its step is sent again. An operator ends
+with one of these outcomes:
 
-    success     all goals are reached
-    replaced    by one of a higher priority
-    stale       something else has changed the membership, the next goal has become impossible, or the
+    success     all goals were reached
+    replaced    an operator with a higher priority replaced it
+    stale       something else changed the membership, the next goal became impossible, or the
                 store of a new peer is down or offline
     timeout     it took too long, or the region sent no heartbeat
-    removed     the region does not exist any more; for a merge that is ``success``
+    removed     the region no longer exists (for a merge, this counts as ``success``)
 
-Operators are not replicated: a new leader of PD creates its own, and finishes joint changes that it
-finds.  (TiKV's PD: ``pkg/schedule/operator``.)
+Operators are not replicated. A new PD leader creates its own, and finishes any joint changes that
+it finds. TiKV's PD implements this in ``pkg/schedule/operator``.
 
-A goal is a condition for a region, with the step that achieves it.  Only the region's next heartbeat
-shows whether a goal is reached.  So a lost step is repeated, a repeated step does no harm, and it does
-not matter who has reached the goal.
+A goal is a condition on a region, together with the step that achieves it. Progress is judged only
+from the region's heartbeats. A lost step is therefore resent, a duplicate step is harmless, and it
+does not matter what caused a goal to be reached.
 """
 
 from __future__ import annotations
@@ -49,7 +50,7 @@ JOINT = (PeerRole.INCOMING_VOTER, PeerRole.DEMOTING_VOTER)
 
 
 def is_joint(region: Region) -> bool:
-    """Is the region in a joint configuration?"""
+    """Whether the region is in a joint configuration."""
     return any(peer.role in JOINT for peer in region.peers)
 
 
@@ -60,7 +61,7 @@ def _role(info: RegionInfo, store_id: int) -> PeerRole | None:
 
 def _peer(info: RegionInfo, store_id: int) -> Peer:
     peer = info.region.peer_on(store_id)
-    assert peer is not None, "asked for what is not possible"
+    assert peer is not None, "the goal is impossible: the store has no peer of this region"
     return peer
 
 
@@ -77,26 +78,26 @@ def _learner_change(peer: Peer) -> PeerChange:
 
 
 class Goal(msgspec.Struct, frozen=True):
-    """A condition that a region should fulfil."""
+    """A condition that a region should satisfy."""
 
     def is_reached(self, info: RegionInfo) -> bool:
         raise NotImplementedError
 
     def is_possible(self, info: RegionInfo) -> bool:
-        """Can it still be reached?"""
+        """Whether the goal can still be reached."""
         return True
 
     def conf_changes(self, info: RegionInfo) -> int:
-        """By how much the step of this goal has increased ``conf_version``."""
+        """Return how much this goal's step has increased ``conf_version``."""
         return 0
 
     def step(self, info: RegionInfo) -> Step | None:
-        """The step for the region's leader; None if it is in progress."""
+        """Return the step for the region's leader, or None if it is already in progress."""
         raise NotImplementedError
 
 
 class TransferLeader(Goal, frozen=True):
-    """The peer on that store leads."""
+    """The peer on the given store is the leader."""
 
     store_id: int
 
@@ -111,12 +112,12 @@ class TransferLeader(Goal, frozen=True):
 
 
 class AddLearner(Goal, frozen=True):
-    """This learner exists, and has caught up so far that it needs no snapshot."""
+    """The learner exists, and has caught up far enough not to need a snapshot."""
 
     peer: Peer
 
     def is_reached(self, info: RegionInfo) -> bool:
-        """Does the peer exist, in any role, and is it not pending?"""
+        """Whether the peer exists, in any role, and is not pending."""
         pending = any(peer.id == self.peer.id for peer in info.pending)
         return self.conf_changes(info) == 1 and not pending
 
@@ -135,7 +136,7 @@ class AddLearner(Goal, frozen=True):
 
 
 class Promote(Goal, frozen=True):
-    """The learner on that store has become a voter, by a simple change."""
+    """The learner on the given store has become a voter through a simple (non-joint) change."""
 
     store_id: int
 
@@ -153,17 +154,17 @@ class Promote(Goal, frozen=True):
 
 
 class EnterJoint(Goal, frozen=True):
-    """The region has entered a joint configuration that exchanges voters and learners."""
+    """The region has entered a joint configuration that swaps voters and learners."""
 
     promote: tuple[int, ...]
     demote: tuple[int, ...]
 
     def is_reached(self, info: RegionInfo) -> bool:
-        """Also true after the joint configuration was left."""
+        """Whether the joint configuration was entered, even if it has since been left."""
         return self.conf_changes(info) == len(self.promote) + len(self.demote)
 
     def is_possible(self, info: RegionInfo) -> bool:
-        """Do all these peers exist, and is the leader not one of the demoted?"""
+        """Whether all these peers exist, and the leader is not among those to be demoted."""
         all_exist = all(_role(info, peer) is not None for peer in (*self.promote, *self.demote))
         return all_exist and info.leader_store not in self.demote
 
@@ -189,7 +190,7 @@ class LeaveJoint(Goal, frozen=True):
         return not is_joint(info.region)
 
     def is_possible(self, info: RegionInfo) -> bool:
-        """Not while the leader is being demoted: it must transfer its leadership first."""
+        """Whether the leader remains a voter. A demoted leader must transfer leadership first."""
         return _role(info, info.leader_store) is not PeerRole.DEMOTING_VOTER
 
     def conf_changes(self, info: RegionInfo) -> int:
@@ -200,7 +201,7 @@ class LeaveJoint(Goal, frozen=True):
 
 
 class Remove(Goal, frozen=True):
-    """This peer does not exist any more; a later one on its store does not matter."""
+    """The peer no longer exists. A newer peer on the same store is ignored."""
 
     peer: Peer
 
@@ -219,7 +220,7 @@ class Remove(Goal, frozen=True):
 
 
 class Split(Goal, frozen=True):
-    """The region has been split: it has a later ``version``."""
+    """The region has been split, so its ``version`` has increased."""
 
     version: int
     keys: tuple[bytes, ...] = ()
@@ -232,7 +233,7 @@ class Split(Goal, frozen=True):
 
 
 class MergeInto(Goal, frozen=True):
-    """The region has been merged into its neighbour, and so sends no heartbeats any more."""
+    """The region has been merged into its neighbor, and no longer sends heartbeats."""
 
     target: Region
 
@@ -243,7 +244,7 @@ class MergeInto(Goal, frozen=True):
         return not is_joint(info.region)
 
     def conf_changes(self, info: RegionInfo) -> int:
-        """PrepareMerge increases it by one."""
+        """Return 1, because PrepareMerge increments ``conf_version``."""
         return 1
 
     def step(self, info: RegionInfo) -> Step:
@@ -259,7 +260,7 @@ START_HEARTBEATS = 3
 
 
 class Kind(enum.IntEnum):
-    """The purpose of an operator; a larger value is more urgent."""
+    """The purpose of an operator. Larger values have a higher priority."""
 
     LEADER = 0
     """Balance leaders."""
@@ -268,7 +269,7 @@ class Kind(enum.IntEnum):
     ADMIN = 2
     """Requested by an administrator or client: scatter, evict, split."""
     REPLICA = 3
-    """Repair: a peer is missing, down or superfluous."""
+    """Repair a region that has a missing, down or surplus peer."""
 
 
 class Operator(msgspec.Struct, frozen=True):
@@ -285,7 +286,7 @@ class Operator(msgspec.Struct, frozen=True):
         return tuple(goal.peer.store_id for goal in self.goals if isinstance(goal, AddLearner))
 
     def influence(self, info: RegionInfo) -> tuple[Counter[int], Counter[int]]:
-        """How it will change the numbers of leaders and of peers, by store."""
+        """Return how the operator will change each store's numbers of leaders and peers."""
         leaders: Counter[int] = Counter()
         peers: Counter[int] = Counter()
         for goal in self.goals:
@@ -316,7 +317,7 @@ class Operators:
     """All running operators.
 
     Attributes:
-        outcome_counts: how many have ended, by ``name:outcome``.
+        outcome_counts: how many operators have ended, keyed by ``name:outcome``.
     """
 
     def __init__(self, config: PdConfig) -> None:
@@ -324,7 +325,7 @@ class Operators:
         self._start_timeout_ns = config.ns(START_HEARTBEATS * config.region_heartbeat_s)
         self._running: dict[int, _Running] = {}
         self._paused_until_ns: dict[int, int] = {}
-        """Until when schedulers ignore a region."""
+        """The time until which schedulers skip each region."""
         self.outcome_counts: Counter[str] = Counter()
 
     def __len__(self) -> int:
@@ -338,7 +339,7 @@ class Operators:
         return running.operator if running is not None else None
 
     def is_busy(self, region_id: int) -> bool:
-        """Does the region have an operator, or is another one about to be merged into it?"""
+        """Whether the region has an operator, or is the target of a pending merge."""
         return region_id in self._running or any(
             isinstance(operator.goals[-1], MergeInto)
             and operator.goals[-1].target.id == region_id
@@ -346,7 +347,7 @@ class Operators:
         )
 
     def pause_scheduling(self, region_ids: Iterable[int], now_ns: int) -> None:
-        """Keep schedulers off these regions for a while: a merge waits until they are idle."""
+        """Make schedulers skip these regions for a while, so that a merge can find them idle."""
         self._paused_until_ns = {
             region_id: until_ns
             for region_id, until_ns in self._paused_until_ns.items()
@@ -355,11 +356,11 @@ class Operators:
         self._paused_until_ns.update(dict.fromkeys(region_ids, now_ns + self._start_timeout_ns))
 
     def is_scheduling_paused(self, region_id: int, now_ns: int) -> bool:
-        """Do schedulers have to ignore the region?"""
+        """Whether schedulers must skip the region."""
         return self._paused_until_ns.get(region_id, now_ns) > now_ns
 
     def free_slots(self, kind: Kind) -> int:
-        """How many more operators of that kind may run."""
+        """Return how many more operators of this kind may run."""
         limit = {
             Kind.LEADER: self._config.leader_operators,
             Kind.REGION: self._config.region_operators,
@@ -367,14 +368,14 @@ class Operators:
         return limit - sum(operator.kind is kind for operator in self)
 
     def incoming_peers(self, store_id: int) -> int:
-        """How many peers are being added to a store."""
+        """Return how many peers are being added to a store."""
         return sum(store_id in operator.targets for operator in self)
 
     def add(self, operator: Operator, info: RegionInfo | None, now_ns: int) -> bool:
-        """Start an operator.
+        """Start an operator, and return whether it was accepted.
 
-        False if the region has changed since it was created, has an operator that is as urgent, or if
-        there are too many of its kind.
+        It is rejected if the region has changed since the operator was created, if the region has
+        an operator of equal or higher priority, or if too many operators of its kind are running.
         """
         if (
             info is None
@@ -398,27 +399,27 @@ class Operators:
             self._end(running, "success" if is_merge else "removed")
 
     def expire(self, now_ns: int) -> None:
-        """End operators that took too long, even without heartbeats of their regions."""
+        """End the operators that have timed out, even if their regions send no heartbeats."""
         for running in list(self._running.values()):
             if now_ns > running.deadline_ns:
                 self._end(running, "timeout")
 
     def cancel_additions(self, lost_stores: Iterable[int]) -> None:
-        """End operators that would add a peer to these stores."""
+        """Cancel the operators that would add a peer to these stores."""
         store_ids = set(lost_stores)
         for running in list(self._running.values()):
             if not store_ids.isdisjoint(running.operator.targets):
                 self._end(running, "stale")
 
     def cancel_outdated_merges(self, neighbours_of: Callable[[int], Collection[int]]) -> None:
-        """End merges whose target is no longer a neighbour, by ``neighbours_of(region_id)``."""
+        """Cancel the merges whose target is no longer adjacent to the source region."""
         for running in list(self._running.values()):
             last, region_id = running.operator.goals[-1], running.operator.region_id
             if isinstance(last, MergeInto) and last.target.id not in neighbours_of(region_id):
                 self._end(running, "stale")
 
     def next_step(self, info: RegionInfo, now_ns: int) -> Step | None:
-        """After a heartbeat: advance the region's operator; returns the next step, if any."""
+        """Advance a region's operator after a heartbeat, and return the next step, if any."""
         running = self._running.get(info.region.id)
         if running is None:
             return None
@@ -447,7 +448,7 @@ class Operators:
         return goal.step(info)
 
     def _has_foreign_changes(self, running: _Running, info: RegionInfo) -> bool:
-        """Has ``conf_version`` increased by more than the operator's own steps?"""
+        """Whether ``conf_version`` has increased by more than the operator's own steps explain."""
         operator = running.operator
         own_changes = sum(
             goal.conf_changes(info) for goal in operator.goals[: running.goal_index + 1]
@@ -455,7 +456,7 @@ class Operators:
         return info.region.epoch.conf_version - operator.epoch.conf_version > own_changes
 
     def _timeout_ns(self, operator: Operator) -> int:
-        """The sum of its goals' timeouts, as in TiKV; a joint change counts once for each role."""
+        """Sum the timeouts of the operator's goals, as TiKV does. A joint change counts per role."""
         config, seconds = self._config, 0.0
         for goal in operator.goals:
             if isinstance(goal, AddLearner):

@@ -1,12 +1,13 @@
-"""How PD's leader answers requests for timestamps.
+"""The timestamp oracle: how the PD leader serves timestamp requests.
 
-A request waits for a round of heartbeats that is sent AFTER its arrival.  If a majority replies, there
-was no leader with a higher term when the request arrived, so no other leader had allocated a larger
-timestamp before.  All requests of a turn share one round.  The leadership is checked again just before
-the reply, because a leader may be deposed while requests wait for the next bound.
+Each request waits for a heartbeat round that is sent *after* the request arrived. If a majority
+responds, no leader with a higher term existed when the request arrived, so no other leader can have
+allocated a larger timestamp by then. All requests in one event loop turn share a round. Leadership
+is checked again just before the reply, because the leader may be deposed while requests wait for
+the next bound.
 
-Seeded bugs override ``_save_window`` (T01: not saved), ``_confirm_leadership`` (T05: a deposed leader
-continues), and ``Tso._reserve`` (T03: batches overlap).
+Seeded bugs override ``_save_window`` (T01: the window is not saved), ``_confirm_leadership`` (T05:
+a deposed leader keeps serving), and ``Tso._reserve`` (T03: batches overlap).
 """
 
 from __future__ import annotations
@@ -31,38 +32,39 @@ MS = 1_000_000
 
 
 class Tso:
-    """Allocates timestamps while its node leads.
+    """Allocates timestamps while its node is the leader.
 
-    A timestamp is (physical milliseconds, logical).  The physical part follows the leader's wall clock.
-    While that is behind the last timestamp, the physical part advances with the monotonic clock
-    instead, so that TTLs of locks still expire.  The logical part is a counter within one millisecond.
+    A timestamp is (physical milliseconds, logical). The physical part follows the leader's wall
+    clock. While the wall clock is behind the last timestamp, the physical part advances with the
+    monotonic clock instead, so that lock TTLs still expire. The logical part is a counter within
+    one millisecond.
 
-    **The window.**  A leader's timestamps stay below a bound that a majority has stored BEFORE.  A new
-    leader starts at the stored bound, and so above all timestamps of earlier leaders, whatever their
-    clocks were.  The bound is raised by a few seconds at a time, long before it is reached, so that
-    requests do not have to wait for it.
+    **The window.** A leader only allocates timestamps below a bound that a majority has *already*
+    saved. A new leader starts at the saved bound, which puts it above all timestamps from earlier
+    leaders, regardless of their clocks. The bound is raised by a few seconds at a time, well before
+    it is reached, so that requests do not have to wait.
 
     >>> tso = Tso(window_ms=3000)
     >>> tso.start(saved_ms=5000, wall_ms=4000, monotonic_ns=0)  # the last leader's clock was ahead
-    >>> tso.bound_to_save(wall_ms=4000, monotonic_ns=0)         # to be stored through Raft
+    >>> tso.bound_to_save(wall_ms=4000, monotonic_ns=0)         # must be saved through Raft
     8000
-    >>> tso.allocate(1, wall_ms=4000, monotonic_ns=0) is None   # not before it is stored
+    >>> tso.allocate(1, wall_ms=4000, monotonic_ns=0) is None   # the bound is not saved yet
     True
     >>> tso.on_saved(8000)
-    >>> tso.allocate(2, wall_ms=4000, monotonic_ns=0)           # the LAST of two
+    >>> tso.allocate(2, wall_ms=4000, monotonic_ns=0)           # returns the last of the two
     (5000, 2)
     >>> tso.allocate(1, wall_ms=4000, monotonic_ns=20_000_000)  # the clock is still behind
     (5020, 1)
 
-    This class does not know whether the node still leads: for that, ``Oracle`` gets the confirmation of
-    a majority AFTER each request has arrived.  Together they guarantee that a timestamp is larger than
-    any that a client had received before it sent the request.
+    This class does not check that the node is still the leader. ``Oracle`` does that, by confirming
+    leadership with a majority *after* each request arrives. Together, they guarantee that a
+    timestamp is larger than any that a client had received before the request was sent.
 
-    TiKV's PD (``pkg/tso``) differs in two ways: it relies on a lease instead of a majority, and its
-    physical part stands still while the clock is behind.
+    TiKV's PD (``pkg/tso``) differs in two ways. It relies on a lease instead of a majority, and its
+    physical part does not advance while the clock is behind.
 
     Attributes:
-        probes: how often the changed code of each seeded bug ran; empty in the correct class.
+        probes: how often each seeded bug's changed code ran. Empty in the correct class.
     """
 
     def __init__(self, window_ms: int) -> None:
@@ -71,14 +73,14 @@ class Tso:
         self.stop()
 
     def stop(self) -> None:
-        """This node does not lead (any more): no timestamps until ``start``."""
+        """Stop allocating timestamps until ``start``, because this node is not the leader."""
         self._physical = self._logical = 0
         self._saved_ms = self._requested_ms = 0
         self._base_ms = self._base_ns = 0
         self.is_leader = False
 
     def start(self, saved_ms: int, wall_ms: int, monotonic_ns: int) -> None:
-        """This node leads now; all earlier timestamps are below ``saved_ms``."""
+        """Start allocating as the new leader. All earlier timestamps are below ``saved_ms``."""
         self.is_leader = True
         coverage.LEADS.reached()
         if wall_ms < saved_ms:
@@ -89,9 +91,9 @@ class Tso:
         self._saved_ms = self._requested_ms = saved_ms
 
     def bound_to_save(self, wall_ms: int, monotonic_ns: int) -> int | None:
-        """The next bound if it must be stored now, or None; each bound is returned once.
+        """Return the next bound if it is time to save it, or None. Each bound is returned once.
 
-        This happens when half of the window is used, so that there is time to store it.
+        A new bound is due when half of the window has been used, which leaves time to save it.
         """
         if not self.is_leader:
             return None
@@ -102,31 +104,31 @@ class Tso:
         return self._requested_ms
 
     def on_save_failed(self) -> None:
-        """The last bound could not be proposed: return it again."""
+        """Record that the last bound could not be proposed, so that it is requested again."""
         coverage.WINDOW_NOT_SAVED.reached()
         self._requested_ms = self._saved_ms
 
     def on_saved(self, until_ms: int) -> None:
-        """A majority has stored the bound ``until_ms``, which this leader has proposed."""
+        """Record that a majority has saved the bound ``until_ms`` that this leader proposed."""
         self._saved_ms = max(self._saved_ms, until_ms)
 
     @property
     def saved_ms(self) -> int:
-        """The stored bound, as far as known; 0 if this node does not lead."""
+        """The latest bound known to be saved, or 0 if this node is not the leader."""
         return self._saved_ms
 
     @property
     def last_ms(self) -> int:
-        """The physical part of the last timestamp, or of the first; 0 if this node does not lead."""
+        """The physical part of the last (or upcoming first) timestamp. 0 on a non-leader."""
         return self._physical
 
     def now_ms(self, wall_ms: int, monotonic_ns: int) -> int:
-        """The physical time: at least that of earlier timestamps, at most that of later leaders."""
+        """Return the physical time. It is never below an earlier timestamp or above a later one."""
         return max(self._physical, self._bounded_ms(wall_ms, monotonic_ns))
 
     def allocate(self, count: int, wall_ms: int, monotonic_ns: int) -> tuple[int, int] | None:
-        """The last of ``count`` timestamps (1..MAX_LOGICAL), or None while the bound is too low."""
-        assert 1 <= count <= MAX_LOGICAL, f"a batch of {count} timestamps"
+        """Allocate 1 to MAX_LOGICAL timestamps. Return the last, or None if the bound is too low."""
+        assert 1 <= count <= MAX_LOGICAL, f"invalid batch size {count}"
         if not self.is_leader:
             return None
         time_ms = self._bounded_ms(wall_ms, monotonic_ns)
@@ -149,7 +151,7 @@ class Tso:
         return min(self._time_ms(wall_ms, monotonic_ns), self._saved_ms - 1)
 
     def _time_ms(self, wall_ms: int, monotonic_ns: int) -> int:
-        """The wall clock; while it is behind, its earlier value plus the monotonic time since."""
+        """Return the wall-clock time, or extrapolate with the monotonic clock while it is behind."""
         extrapolated_ms = self._base_ms + (monotonic_ns - self._base_ns) // MS
         if wall_ms > extrapolated_ms:
             self._base_ms, self._base_ns = wall_ms, monotonic_ns
@@ -157,21 +159,21 @@ class Tso:
         return extrapolated_ms
 
 
-# -- requests for timestamps -------------------------------------------------------------------
+# -- timestamp requests ------------------------------------------------------------------------
 
 
 SET_BACK_MS = 100
-"""Steps back of the wall clock between two ticks are logged if they are at least this large."""
+"""The smallest backward jump of the wall clock between two ticks that is logged."""
 REPORT_EVERY_NS = 200 * MS
-"""Interval at which a timestamp is reported as an event."""
+"""The interval at which an allocated timestamp is reported as an event."""
 
 
 class Oracle:
-    """Serves timestamps while this member leads.
+    """Serves timestamp requests while this member is the leader.
 
     Attributes:
-        allocated_count: how many timestamps it has allocated so far.
-        probes: how often the changed code of each seeded bug ran.
+        allocated_count: how many timestamps have been allocated so far.
+        probes: how often each seeded bug's changed code ran.
     """
 
     def __init__(
@@ -197,21 +199,21 @@ class Oracle:
         self._confirmed_calls: deque[Waiting] = deque()
         self._last_round = 0
         self._wall_ahead_ms: int | None = None
-        """By how much the wall clock was ahead of the monotonic clock at the last tick."""
+        """The wall clock's offset from the monotonic clock at the last tick."""
 
     def __len__(self) -> int:
-        """How many requests wait."""
+        """Return the number of pending requests."""
         in_rounds = sum(len(calls) for calls in self._open_rounds.values())
         return len(self._queue) + in_rounds + len(self._confirmed_calls)
 
     # -- time ------------------------------------------------------------------------------------
 
     def _clocks(self) -> tuple[int, int]:
-        """(wall in ms, monotonic in ns)."""
+        """Return (wall-clock time in ms, monotonic time in ns)."""
         return self._clock.wall_ns() // MS, self._clock.monotonic_ns()
 
     def now_ms(self) -> int:
-        """The physical time, as in timestamps."""
+        """Return the physical time that timestamps currently use."""
         return self._tso.now_ms(*self._clocks())
 
     @property
@@ -220,7 +222,7 @@ class Oracle:
         return self._tso.last_ms
 
     def watch_clock(self) -> None:
-        """Log if the wall clock was set back; timestamps still increase, see ``Tso``."""
+        """Log a warning if the wall clock was set back. Timestamps still increase; see ``Tso``."""
         wall_ms, monotonic_ns = self._clocks()
         wall_ahead_ms = wall_ms - monotonic_ns // MS
         back_ms = 0 if self._wall_ahead_ms is None else self._wall_ahead_ms - wall_ahead_ms
@@ -228,7 +230,7 @@ class Oracle:
         if back_ms >= SET_BACK_MS:
             coverage.CLOCK_SET_BACK.reached()
             text = f"pd: this node's clock was set back by {back_ms / 1000:.1f} s"
-            self._log.warn("clock-back", f"{text}; timestamps go on from the last")
+            self._log.warn("clock-back", f"{text}; timestamps will keep increasing")
 
     # -- leadership ------------------------------------------------------------------------------
 
@@ -266,10 +268,15 @@ class Oracle:
                 )
             )
         else:
-            call.refuse(PdInvalid(f"a batch of {count} timestamps"))
+            call.refuse(
+                PdInvalid(
+                    f"cannot allocate {count} timestamps in one request: expected 1 to "
+                    f"{MAX_LOGICAL}"
+                )
+            )
 
     def end_turn(self) -> None:
-        """Begin one round for all requests of this turn."""
+        """Start one confirmation round for all requests that arrived in this event loop turn."""
         if self._queue:
             self._last_round += 1
             context = self._last_round.to_bytes(8, "big")
@@ -277,7 +284,7 @@ class Oracle:
             self._confirm_leadership(context)
 
     def _confirm_leadership(self, context: bytes) -> None:
-        """Let a majority confirm this leader; calls ``on_confirmed`` or ``on_unconfirmed``."""
+        """Confirm leadership with a majority, then call ``on_confirmed`` or ``on_unconfirmed``."""
         self._group.confirm_leadership(context)
 
     def on_unconfirmed(self, context: bytes) -> None:
@@ -289,13 +296,13 @@ class Oracle:
         self.serve()
 
     def serve(self) -> None:
-        """Answer confirmed requests, as far as the stored bound allows."""
+        """Reply to as many confirmed requests as the saved bound allows."""
         while self._confirmed_calls:
             count = self._confirmed_calls[0].request.count
             clocks = self._clocks()
             last = self._tso.allocate(count, *clocks)
             if last is None:
-                return  # wait until the next bound is stored
+                return  # wait until the next bound is saved
             call = self._confirmed_calls.popleft()
             if self._failpoints.armed:
                 self._failpoints.reach("pd-before-timestamp")
@@ -316,10 +323,10 @@ class Oracle:
                 call.refuse(self._group.not_leader_error())
 
     def _report(self, call: Waiting, physical_ms: int, wall_ms: int, now_ns: int) -> None:
-        """Report at intervals which timestamps this member allocates.
+        """Periodically emit an event with a timestamp that this member has allocated.
 
-        A deposed leader may still answer requests that arrived before its successor was elected, so the
-        event contains how long the request has waited.
+        A deposed leader may still serve requests that arrived before its successor was elected, so
+        the event includes how long the request waited.
         """
         if self._reported_ns is None or now_ns - self._reported_ns >= REPORT_EVERY_NS:
             self._reported_ns = now_ns
@@ -333,20 +340,20 @@ class Oracle:
     # -- the bound -------------------------------------------------------------------------------
 
     def save_next_window(self) -> None:
-        """Propose the next bound, if it is time for it."""
+        """Propose the next bound if it is due."""
         until_ms = self._tso.bound_to_save(*self._clocks())
         if until_ms is not None:
             self._save_window(until_ms)
 
     def _save_window(self, until_ms: int) -> None:
-        """Propose a new bound; timestamps stay below the stored one."""
+        """Propose a new bound. Until it is saved, timestamps stay below the previous one."""
         if self._failpoints.armed:
             self._failpoints.reach("pd-before-window")
         if self._group.propose(SaveWindow(until_ms)) is None:
             self._tso.on_save_failed()
 
     def on_window_saved(self, until_ms: int) -> None:
-        """A majority has stored the bound."""
+        """Called when a majority has saved the bound."""
         invariants.STORED_BOUND.reach((), self._group.serving_term, until_ms)
         if self._failpoints.armed:
             self._failpoints.reach("pd-window-saved")

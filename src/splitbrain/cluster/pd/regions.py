@@ -1,12 +1,13 @@
-"""All regions that PD knows, by key and by id; stale heartbeats are rejected.
+"""PD's index of regions by key and by id, which rejects stale heartbeats.
 
-Heartbeats may be stale: from a deposed leader, late, or out of order.  A stale region would send
-clients to the wrong store, so PD rejects (as TiKV's PD does)
+A heartbeat can be stale because it comes from a deposed leader, or arrives late or out of order. A
+stale region would send clients to the wrong store. Like TiKV's PD, the index therefore rejects:
 
-- a smaller ``version``, ``conf_version`` or Raft term of the same region;
-- a region that overlaps one with a larger ``version``: the range has been split or merged since.
+- a region with a lower ``version``, ``conf_version`` or Raft term than it has on record;
+- a region that overlaps one with a higher ``version``, because the range has since been split or
+  merged.
 
-An accepted region removes all others that it overlaps.
+An accepted region replaces all other regions that it overlaps.
 
     >>> from splitbrain.cluster.messages.region import Epoch, Region
     >>> tree = RegionTree()
@@ -33,11 +34,11 @@ from splitbrain.cluster.messages.pd_types import DownPeer, PdRegion
 from splitbrain.cluster.messages.region import Peer, Region
 
 REGION_COST_BYTES = 16 << 10
-"""Added to the size of each region, so that a few keys in nearly empty regions cause no moves."""
+"""A fixed size added to each region, so that a few keys in nearly empty regions cause no moves."""
 
 
 class RegionInfo(msgspec.Struct, frozen=True, array_like=True):
-    """A region as last reported by its leader; see ``RegionHeartbeat``."""
+    """A region as last reported by its leader. See ``RegionHeartbeat``."""
 
     region: Region
     leader: Peer | None = None
@@ -60,7 +61,7 @@ class RegionInfo(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def weight_bytes(self) -> int:
-        """The weight of each of its peers when stores are balanced."""
+        """The weight of each of the region's peers when stores are balanced."""
         return REGION_COST_BYTES + self.size_bytes
 
     def without_statistics(self) -> RegionInfo:
@@ -71,9 +72,10 @@ class RegionInfo(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Accepted(NamedTuple):
-    """The region was accepted.
+    """The result of accepting a region.
 
-    ``changed``: its range, peers or leader have changed; ``removed``: the regions that it replaced.
+    ``changed`` is true if its range, peers or leader changed. ``removed`` lists the regions that it
+    replaced.
     """
 
     changed: bool
@@ -81,13 +83,13 @@ class Accepted(NamedTuple):
 
 
 class Refused(NamedTuple):
-    """The region was stale."""
+    """The result of rejecting a stale region."""
 
     reason: str
 
 
 class RegionTree:
-    """Regions without overlaps, perhaps with holes."""
+    """A set of non-overlapping regions, which may have gaps between them."""
 
     def __init__(self) -> None:
         self._by_id: dict[int, RegionInfo] = {}
@@ -101,7 +103,7 @@ class RegionTree:
             yield self._by_id[region_id]
 
     def put(self, info: RegionInfo) -> Accepted | Refused:
-        """Insert a region unless it is stale; O(log n), and linear in the number of removed regions."""
+        """Insert a region unless it is stale. Takes O(log n) time, plus time per replaced region."""
         region = info.region
         old_info = self._by_id.get(region.id)
         if old_info is not None:
@@ -125,7 +127,7 @@ class RegionTree:
         return Accepted(changed, removed)
 
     def _stale_reason(self, info: RegionInfo, old: RegionInfo) -> str:
-        """Why ``info`` is older than ``old``, of the same region; empty if it is not."""
+        """Return why ``info`` is older than the same region's ``old`` record, or an empty string."""
         new_epoch, epoch = info.region.epoch, old.region.epoch
         if new_epoch.version < epoch.version or new_epoch.conf_version < epoch.conf_version:
             return f"epoch {new_epoch} is behind {epoch}"
@@ -142,7 +144,7 @@ class RegionTree:
         return self._by_id.get(region_id)
 
     def find(self, key: bytes) -> RegionInfo | None:
-        """The region that holds ``key``; None if none is known."""
+        """Return the region that contains ``key``, or None if there is no record of one."""
         position = self._starts.bisect_right(key) - 1
         if position < 0:
             return None
@@ -150,7 +152,7 @@ class RegionTree:
         return info if info.region.covers(key) else None
 
     def neighbours(self, region_id: int) -> tuple[RegionInfo, ...]:
-        """The adjacent regions, left first."""
+        """Return the adjacent regions, left first."""
         info = self.get(region_id)
         if info is None:
             return ()
@@ -159,7 +161,7 @@ class RegionTree:
         return tuple(neighbour for neighbour in (left, right) if neighbour is not None)
 
     def previous(self, key: bytes) -> RegionInfo | None:
-        """The region before the one that holds ``key``."""
+        """Return the region that precedes the one containing ``key``."""
         current = self.find(key)
         if current is None:
             return None
@@ -170,7 +172,7 @@ class RegionTree:
         return info if info.region.end == current.region.start else None
 
     def scan(self, start: bytes, end: bytes = b"", *, limit: int = 0) -> Iterator[RegionInfo]:
-        """The regions that overlap [start, end) in order, at most ``limit`` (0: all)."""
+        """Yield up to ``limit`` (0: no limit) regions that overlap [start, end), in key order."""
         first = self.find(start)
         low = first.region.start if first is not None else start
         keys = self._starts.irange(low, end or None, inclusive=(True, False))

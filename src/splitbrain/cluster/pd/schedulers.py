@@ -1,23 +1,22 @@
-"""Schedulers balance, scatter, split and merge regions; checkers repair them.
+"""Schedulers, which balance, scatter, split and merge regions, and checkers, which repair them.
 
-Schedulers balance leaders by number and peers by size, and evict leaders from a store.
-After a move the source must still have more than the target, including the effect of running
-operators.  Otherwise the next round would undo the move.  Differences within a tolerance are ignored,
-because a move costs more.  (TiKV's PD: ``pkg/schedule/schedulers``.)
+Schedulers balance leaders by count and peers by size, and evict leaders from a store. After a move,
+the source must still have more than the target, including the effect of running operators.
+Otherwise, the next round would undo the move. Differences within a tolerance are ignored, because
+they are not worth the cost of a move. TiKV's PD implements this in ``pkg/schedule/schedulers``.
 
-Checkers find the problems of one region, the most urgent first (``pkg/schedule/checker``):
+Checkers look for these problems in a region, most urgent first (``pkg/schedule/checker``):
 
-1. It is in a joint configuration, and no operator is running: leave the joint configuration.
-2. A peer is down: the region's leader does not hear it, and its store is down.  Replace the peer, or
-   just remove it if there are too many peers.
-3. A peer is on a store that is offline or a tombstone: replace or remove it.
-4. There are too few voters: promote a remaining learner, or add a peer.
-5. There are too many peers: remove the one that is needed least.
-6. A peer violates a placement rule (see ``operator_builder.Placement``), or shares its location with
-   another, and there is a better store: move it.
+1. The region is in a joint configuration and has no operator: leave the joint configuration.
+2. A peer is down: replace it, or just remove it if there are too many peers.
+3. A peer is on an offline or tombstone store: replace or remove it.
+4. There are too few voters: promote a leftover learner, or add a peer.
+5. There are too many peers: remove the least useful one.
+6. A peer violates a placement rule (see ``operator_builder.Placement``) or shares its location with
+   another peer, and a better store exists: move it.
 
-A peer counts as down only if both the region's leader and PD miss it.  If just one of them is cut off
-from its store, no data is moved.
+A peer counts as down only if both the region's leader and PD have lost contact with its store. If
+only one of them is partitioned from the store, no data is moved.
 """
 
 from __future__ import annotations
@@ -55,14 +54,14 @@ from splitbrain.cluster.pd.regions import RegionInfo
 
 
 _MIN_KEYS_TO_SPLIT = 4
-"""A region with fewer stored keys may have no key at which it can be split."""
+"""A region with fewer stored keys than this may have no valid split key."""
 
 
 def balance_leader(view: ClusterView) -> Operator | None:
-    """Transfer one leader from the store with the most leaders to the possible one with the fewest.
+    """Move one leader from the store with the most leaders to the eligible store with the fewest.
 
-    The condition is source - tolerance > target + tolerance.  With a tolerance of 1 or more, the source
-    still has at least one more than the target after the transfer.
+    A transfer requires source - tolerance > target + tolerance. With a tolerance of 1 or more, the
+    source still has more leaders than the target afterwards.
     """
     tolerance = max(1, view.config.leader_tolerance)
     for source in sorted(view.usable_stores, key=lambda id_: (-view.leaders[id_], id_)):
@@ -88,8 +87,8 @@ def balance_leader(view: ClusterView) -> Operator | None:
 def balance_region(view: ClusterView) -> Operator | None:
     """Move one peer from the fullest store to the emptiest suitable one.
 
-    The difference must exceed twice the tolerance and twice the region's own size.  The peer must not
-    be less isolated on the target, because a checker would move it back.
+    The difference in size must exceed both twice the tolerance and twice the region's own size. The
+    peer must be at least as well isolated on the target, or a checker would move it back.
     """
     if not len(view.regions):
         return None
@@ -150,7 +149,7 @@ def split_largest(view: ClusterView) -> Operator | None:
 
 
 def split_at_rules(view: ClusterView) -> Operator | None:
-    """Split a region in which a placement rule begins or ends."""
+    """Split a region in which a placement rule starts or ends."""
     for info in view.regions:
         key = view.placement.boundary(info.region)
         if key is not None and info.leader is not None and _is_schedulable(view, info):
@@ -161,10 +160,10 @@ def split_at_rules(view: ClusterView) -> Operator | None:
 
 
 def merge_small(view: ClusterView, is_settled: Callable[[int], bool]) -> Operator | None:
-    """Merge one small region into its smaller neighbour, if both together are still small.
+    """Merge one small region into its smaller neighbor, if the result is still small.
 
-    Neither may have been split recently (``is_settled``), because the merge would only undo that.  And
-    if too few regions remained, one of them would be split again.
+    Neither region may have been split recently (``is_settled``), because the merge would just undo
+    the split. Enough regions must also remain, or one of them would be split again.
     """
     max_keys = view.config.merge_keys
     if len(view.regions) <= view.config.regions:
@@ -187,7 +186,7 @@ def merge_small(view: ClusterView, is_settled: Callable[[int], bool]) -> Operato
 
 
 def scatter(view: ClusterView, region_ids: Iterable[int]) -> list[Operator]:
-    """Spread these regions, regardless of all others: move a peer or the leader of each."""
+    """Spread these regions evenly, ignoring all others, by moving a peer or the leader of each."""
     group = [info for info in map(view.regions.get, region_ids) if info is not None]
     peers: Counter[int] = Counter()
     leaders: Counter[int] = Counter()
@@ -243,7 +242,7 @@ def _scatter_leader(
 
 
 def _is_schedulable(view: ClusterView, info: RegionInfo) -> bool:
-    """May a scheduler add an operator for the region?"""
+    """Whether a scheduler may add an operator for the region."""
     operators, region_id = view.operators, info.region.id
     if operators.is_busy(region_id) or operators.is_scheduling_paused(region_id, view.now_ns):
         return False
@@ -251,7 +250,7 @@ def _is_schedulable(view: ClusterView, info: RegionInfo) -> bool:
 
 
 def _is_movable(view: ClusterView, info: RegionInfo) -> bool:
-    """Does it have all its peers, up to date, and may a scheduler add an operator?"""
+    """Whether the region is healthy and a scheduler may add an operator for it."""
     return is_healthy(view, info) and _is_schedulable(view, info)
 
 
@@ -262,9 +261,9 @@ REPLICA = Kind.REPLICA
 
 
 def check(view: ClusterView, info: RegionInfo) -> Operator | None:
-    """An operator that repairs the region; None if it needs none, or if none is possible now."""
+    """Return an operator that repairs the region, or None if none is needed or possible now."""
     if info.leader is None:
-        return None  # no leader could carry it out
+        return None  # there is no leader to execute the steps
     if is_joint(info.region):
         return _leave_joint(view, info)
     for find in CHECKS:
@@ -306,7 +305,7 @@ def _replace_offline_peer(view: ClusterView, info: RegionInfo) -> Operator | Non
 def _remove_or_replace(
     view: ClusterView, name: str, info: RegionInfo, peer: Peer
 ) -> Operator | None:
-    """Replace ``peer``; just remove it if it is a learner or there are enough others."""
+    """Replace ``peer``, or just remove it if it is a learner or enough other peers remain."""
     others = [other.store_id for other in info.region.peers if other.id != peer.id]
     current_peer = info.region.peer_on(peer.store_id)
     if current_peer is None or current_peer.id != peer.id:
@@ -336,7 +335,7 @@ def _add_missing_peer(view: ClusterView, info: RegionInfo) -> Operator | None:
 
 
 def _remove_extra_peer(view: ClusterView, info: RegionInfo) -> Operator | None:
-    """Remove a learner first, then a pending peer, then the least isolated one."""
+    """Remove a surplus peer, preferring a learner, then a pending peer, then the least isolated."""
     peers = info.region.peers
     voters = sum(peer.role is PeerRole.VOTER for peer in peers)
     if len(peers) <= view.config.replicas or voters < view.config.replicas:
@@ -362,7 +361,7 @@ def _remove_extra_peer(view: ClusterView, info: RegionInfo) -> Operator | None:
 
 
 def _improve_location(view: ClusterView, info: RegionInfo) -> Operator | None:
-    """Move the least isolated peer, if another store is really better (not just as good)."""
+    """Move the least isolated peer if another store is strictly better."""
     has_rules = view.config.location_labels or view.placement.rule(info.region)
     if not has_rules or info.pending or info.down:
         return None

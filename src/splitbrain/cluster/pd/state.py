@@ -1,9 +1,9 @@
 """PD's replicated state, and the commands that change it.
 
-All members apply the same commands in the same order.  So every new leader knows the bound of all
-timestamps, the allocated ids, the stores, the safe points, and the regions as last reported.  The
-leaders of regions, the liveness of stores and running operators are not replicated: a new leader
-learns about them from the next heartbeats.
+All members apply the same commands in the same order. Every new leader therefore has the upper
+bound for timestamps, the allocated ids, the stores, the safe points, and the regions as last
+reported. Region leaders, store liveness and running operators are not replicated. A new leader
+rebuilds them from the next heartbeats.
 
     >>> state = PdState(replicas=3)
     >>> state.apply(SaveWindow(5000)), state.saved_ms
@@ -44,9 +44,9 @@ from splitbrain.cluster.messages.pd_types import (
 from splitbrain.cluster.pd.regions import RegionInfo, RegionTree
 
 FIRST_ALLOCATED_ID = 1000
-"""Lower ids are reserved for the bootstrap of the cluster, and never allocated."""
+"""Lower ids are reserved for bootstrapping the cluster, and are never allocated."""
 MAX_TTL_S = 1 << 40
-"""The maximum TTL of a service."""
+"""The maximum TTL of a service safe point."""
 
 ChangeRequest: TypeAlias = (
     Bootstrap | PutStore | SetStoreState | UpdateGcSafePoint | UpdateServiceGcSafePoint
@@ -55,32 +55,32 @@ ChangeRequest: TypeAlias = (
 
 
 class SaveWindow(msgspec.Struct, frozen=True, tag=1, array_like=True, gc=False):
-    """All timestamps up to the next SaveWindow are below ``until_ms``."""
+    """Raise the upper bound for timestamps to ``until_ms``."""
 
     until_ms: int
 
 
 class ReserveIds(msgspec.Struct, frozen=True, tag=2, array_like=True, gc=False):
-    """The leader that proposed this may allocate ``count`` ids."""
+    """Reserve ``count`` ids for the leader that proposed this command."""
 
     count: int
 
 
 class Evict(msgspec.Struct, frozen=True, tag=5, array_like=True, gc=False):
-    """The store must not have leaders; with ``stop`` it may have leaders again."""
+    """Forbid leaders on a store or, with ``stop``, allow them again."""
 
     store_id: int
     stop: bool = False
 
 
 class SaveRegions(msgspec.Struct, frozen=True, tag=3, array_like=True, gc=False):
-    """These regions were reported to the leader."""
+    """Save regions that were reported to the leader."""
 
     regions: tuple[RegionInfo, ...]
 
 
 class Change(msgspec.Struct, frozen=True, tag=4, array_like=True, gc=False):
-    """A request; ``now_ms``: the oracle's physical time on the leader when it was proposed."""
+    """A client request. ``now_ms`` is the leader's physical time when it proposed the request."""
 
     request: ChangeRequest
     now_ms: int = 0
@@ -93,7 +93,7 @@ _decoder: msgspec.msgpack.Decoder[Any] = msgspec.msgpack.Decoder(Command)
 
 
 def encode_command(command: Command) -> bytes:
-    """An entry's data."""
+    """Encode a command as the data of a log entry."""
     return _encoder.encode(command)
 
 
@@ -103,7 +103,7 @@ def decode_command(data: bytes) -> Command:
 
 
 class Service(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A service that keeps all versions from ``safe_point`` on, until the oracle's ``until_ms``."""
+    """A service that retains all versions from ``safe_point`` on, until oracle time ``until_ms``."""
 
     id: str
     safe_point: int
@@ -111,7 +111,7 @@ class Service(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class _StateSnapshot(msgspec.Struct, frozen=True, array_like=True):
-    """The format of a snapshot; its defaults are the initial state."""
+    """The snapshot format. Its defaults are the initial state."""
 
     saved_ms: int = 0
     ids_end: int = FIRST_ALLOCATED_ID
@@ -123,16 +123,16 @@ class _StateSnapshot(msgspec.Struct, frozen=True, array_like=True):
 
 
 class PdState:
-    """The replicated state; deterministic.
+    """The deterministic, replicated state machine.
 
     Attributes:
-        saved_ms: upper bound of all timestamps so far.
+        saved_ms: the upper bound of all timestamps so far.
         ids_end: the next free id.
-        gc_safe_point: up to where old versions may be collected.
-        services: by id, also expired ones.
-        stores: by id.
-        regions: as last saved.
-        evict_leader_stores: stores that must not have leaders.
+        gc_safe_point: the timestamp up to which old versions may be collected.
+        services: the service safe points by id, including expired ones.
+        stores: the stores by id.
+        regions: the regions as last saved.
+        evict_leader_stores: the stores that must not have leaders.
     """
 
     def __init__(self, *, replicas: int) -> None:
@@ -140,7 +140,7 @@ class PdState:
         self.restore(b"")
 
     def restore(self, data: bytes) -> None:
-        """Restore a snapshot; if ``data`` is empty, the initial state."""
+        """Restore a snapshot, or the initial state if ``data`` is empty."""
         stored = msgspec.msgpack.decode(data, type=_StateSnapshot) if data else _StateSnapshot()
         self.saved_ms = stored.saved_ms
         self.ids_end = stored.ids_end
@@ -153,10 +153,10 @@ class PdState:
             self.regions.put(info)
 
     def apply(self, command: Command) -> Any:
-        """Apply a command; returns the result for its proposer.
+        """Apply a command, and return the result for its proposer.
 
-        That is None for SaveWindow, SaveRegions and Evict, (first id, end) for ReserveIds, and the
-        reply for a Change.
+        The result is None for SaveWindow, SaveRegions and Evict, (first id, end) for ReserveIds,
+        and the reply for a Change.
         """
         if isinstance(command, SaveWindow):
             self.saved_ms = max(self.saved_ms, command.until_ms)
@@ -195,7 +195,7 @@ class PdState:
 
     @property
     def is_bootstrapped(self) -> bool:
-        """Is there a first region?"""
+        """Whether the first region exists."""
         return len(self.regions) > 0
 
     def _bootstrap(self, request: Bootstrap) -> PdError | None:
@@ -203,7 +203,10 @@ class PdState:
         if self.is_bootstrapped:
             return PdAlreadyBootstrapped()
         if region.start or region.end or region.peer_on(store.id) is None:
-            return PdInvalid("the first region holds all keys and has a peer on its store")
+            return PdInvalid(
+                "the first region must cover all keys and have a peer on the bootstrapping "
+                "store"
+            )
         self.regions.put(RegionInfo(region))
         self.stores |= {meta.id: meta for meta in (store, *request.others)}
         max_id = max(region.id, store.id, *(max(p.id, p.store_id) for p in region.peers))
@@ -211,7 +214,7 @@ class PdState:
         return None
 
     def _put_store(self, store: StoreMeta) -> PdError | None:
-        """Add or update a store; an existing one keeps its state."""
+        """Add or update a store. An existing store keeps its state."""
         if not self.is_bootstrapped:
             return PdNotBootstrapped()
         registered = self.stores.get(store.id)
@@ -224,7 +227,9 @@ class PdState:
                 and other.id != store.id
                 and other.state is not StoreState.TOMBSTONE
             ):
-                return PdInvalid(f"store {other.id} is at {store.node} {store.address} already")
+                return PdInvalid(
+                    f"store {other.id} is already registered at {store.node} {store.address}"
+                )
         state = StoreState.UP if registered is None else registered.state
         self.stores[store.id] = msgspec.structs.replace(store, state=state)
         self.ids_end = max(self.ids_end, store.id + 1)
@@ -240,7 +245,7 @@ class PdState:
         return error
 
     def state_change_error(self, store_id: int, state: StoreState) -> PdError | None:
-        """Why the store cannot get this state now; None if it can, or already has it."""
+        """Return the error that prevents the store from entering this state, if any."""
         store = self.stores.get(store_id)
         if store is None:
             return PdStoreNotFound(store_id)
@@ -252,26 +257,30 @@ class PdState:
             remaining = sum(store.state is StoreState.UP for store in self.stores.values()) - 1
             if remaining < self._replicas:
                 return PdInvalid(
-                    f"{remaining} stores would be left for {self._replicas} replicas"
+                    f"cannot take store {store_id} offline: only {remaining} stores would be "
+                    f"left for {self._replicas} replicas"
                 )
         elif state is StoreState.TOMBSTONE and store.state is not StoreState.OFFLINE:
-            return PdInvalid(f"store {store_id} must be offline before it is a tombstone")
+            return PdInvalid(
+                f"store {store_id} must be offline before it can become a tombstone"
+            )
         return None
 
     # -- garbage collection ----------------------------------------------------------------------
 
     def live_services(self, now_ms: int) -> list[Service]:
-        """The services that have not expired, by id."""
+        """Return the services that have not expired, ordered by id."""
         services = sorted(self.services.values(), key=lambda service: service.id)
         return [service for service in services if service.until_ms > now_ms]
 
     def _update_service(
         self, request: UpdateServiceGcSafePoint, now_ms: int
     ) -> UpdateServiceGcSafePointReply:
-        """Set, update or remove the safe point of a service.
+        """Set, update or remove a service's safe point.
 
-        One below the current minimum is ignored, because those versions may already be collected.  The
-        minimum is that of all services, or the cluster's safe point if there are none.
+        A safe point below the current minimum is ignored, because those versions may already have
+        been collected. The minimum is the lowest service safe point, or the cluster's safe point if
+        there are no services.
         """
         live_services = self.live_services(now_ms)
         min_safe_point = min(
@@ -293,7 +302,7 @@ class PdState:
     # -- snapshots -------------------------------------------------------------------------------
 
     def snapshot(self) -> bytes:
-        """The whole state; equal states give equal bytes."""
+        """Serialize the whole state. Equal states produce equal bytes."""
         stored = _StateSnapshot(
             self.saved_ms,
             self.ids_end,
@@ -306,5 +315,5 @@ class PdState:
         return _encoder.encode(stored)
 
     def digest(self) -> str:
-        """A short hash of the state, by which members at the same log index are compared."""
+        """Return a short hash of the state, for comparing members at the same log index."""
         return hashlib.sha256(self.snapshot()).hexdigest()[:16]

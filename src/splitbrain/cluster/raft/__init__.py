@@ -1,1 +1,1 @@
-"""The Raft core: pure, without I/O; ``core.Raft`` is the node, ``types`` has its messages and types."""
+"""The Raft core, which performs no I/O. ``core.Raft`` is the node, and ``types`` its messages."""

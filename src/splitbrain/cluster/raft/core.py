@@ -1,22 +1,23 @@
-"""The Raft node: messages and ticks go in, and :class:`~.types.Ready`, a batch of work, comes out.
+"""The Raft node: it consumes messages and ticks, and produces :class:`~.types.Ready` batches.
 
-The core does no I/O, reads no clock and holds no threads, so the same code runs on virtual and on real
-time, and one seed gives one run.  Its *shell* calls ``tick`` at even intervals, ``step`` with each
-message, and ``propose`` and ``read_index`` for clients.  After each call it processes the work:
+The core performs no I/O, reads no clock and has no threads. The same code therefore runs in virtual
+and in real time, and a seed fully determines a run. The code that drives the core is called its
+*shell*. The shell calls ``tick`` at regular intervals, ``step`` for each message, and ``propose``
+and ``read_index`` for clients. After each call, it processes the resulting work:
 
     while raft.has_ready():
         ready = raft.ready()
         1. write ready.snapshot, ready.entries, ready.hard_state, in this order, to the log file
-        2. send ready.messages                     at once, whatever the disk does
-        3. apply ready.committed, in order         at once: they are durable here already;
+        2. send ready.messages                     without waiting for the disk
+        3. apply ready.committed, in order         without waiting: they are already durable
            then call raft.applied(index)
-        4. when the write (and, if ready.must_sync, an fsync after it) is complete, AND every earlier
-           Ready is complete: send ready.after_persist, then call raft.persisted(ready.number)
+        4. once the write (followed by an fsync, if ready.must_sync) AND every earlier Ready are
+           complete: send ready.after_persist, then call raft.persisted(ready.number)
 
-Step 4 may come much later, with other Readys taken in between; Readys complete in order.  A Ready
-with nothing to write completes as soon as all before it have.
+Step 4 may happen much later, after further Readys have been taken. Readys complete in order, so one
+with nothing to write completes as soon as all earlier ones have.
 
-A group of one, from nothing to a committed entry:
+This example takes a single-node group from its initial state to a committed entry:
 
     >>> import random
     >>> from splitbrain.cluster.raft.types import RaftConfig, RestoredState
@@ -29,13 +30,13 @@ A group of one, from nothing to a committed entry:
     >>> raft.persisted(ready.number)          # now it is elected
     >>> raft.propose(b"x")
     (2, 1)
-    >>> raft.persisted(raft.ready().number)   # a majority, itself, has both entries on disk
+    >>> raft.persisted(raft.ready().number)   # both entries are now durable on a majority
     >>> [entry.data for entry in raft.ready().committed]
     [b'', b'x']
 
-Below "the paper" is Ongaro and Ousterhout, "In Search of an Understandable Consensus Algorithm", 2014;
-"dissertation" is Ongaro's, of the same year.  Flow states and the hints of refusals are etcd's.  E is
-``RaftConfig.election_ticks``.
+In this module, "the paper" is Ongaro and Ousterhout, "In Search of an Understandable Consensus
+Algorithm" (2014), and "dissertation" is Ongaro's dissertation of the same year. The flow control
+states and rejection hints follow etcd. E stands for ``RaftConfig.election_ticks``.
 """
 
 from __future__ import annotations
@@ -87,13 +88,13 @@ _MATCH, _ACKED, _ACTIVE = map(attrgetter, ("match", "acked_round", "active"))
 class Raft:
     """One member of one Raft group.
 
-    Attributes that a shell may read: ``role``, ``term``, ``vote``, ``leader``, ``voters``,
+    A shell may read these attributes: ``role``, ``term``, ``vote``, ``leader``, ``voters``,
     ``learners``, ``outgoing``, ``commit``, ``last_index``, ``first_index``, ``applied_index``,
-    ``snapshot``, and ``snapshot_wanted``: a new member needs a snapshot taken after it was added;
-    call ``compact``.
+    ``snapshot`` and ``snapshot_wanted``. When ``snapshot_wanted`` is set, a new member needs a
+    snapshot taken after it was added, and the shell should call ``compact``.
 
-    Methods may be called in any order, but not from within each other.  The small ones that begin with
-    an underscore are also extension points: a seeded bug is a subclass that overrides one of them.
+    Methods may be called in any order, but are not reentrant. The small private methods double as
+    extension points: a seeded bug is a subclass that overrides one of them.
     """
 
     # With so many attributes, slots are faster than a dictionary.
@@ -121,16 +122,17 @@ class Raft:
         self.log.commit_to(hard_state.commit)
         self.snapshot = snapshot if meta.index else None
         self.snapshot_wanted = False
-        # Ticks since ANY leader was last heard.  A leader's lease relies on it, so changes of role and
-        # term do not reset it.  A restarted node does not know which leader it has heard, so with
-        # leases it starts at 0 and grants no vote for one election timeout.  Without leases nothing
-        # relies on it, and waiting would only delay failover after a restart.
+        # Ticks since this node last heard from ANY leader. A leader's lease depends on this
+        # counter, so role and term changes do not reset it. A restarted node may have heard from a
+        # leader just before it stopped, so with leases enabled it starts at 0 and grants no vote
+        # for one election timeout. Without leases, that wait would only delay failover after a
+        # restart.
         may_have_promised = config.lease_reads and not restored.is_new_group
         self.quiet_ticks = 0 if may_have_promised else config.election_ticks
-        # The node's monotonic clock, as last passed in; only leases use it.
+        # The most recent reading of the node's monotonic clock. Only leases use it.
         self._now = self._promised_until_ns = 0
         self._promise_ns = (config.election_ticks - 1) * config.tick_ns * config.lease_reads
-        # What the next Ready will contain, and the state that the last one reported.
+        # The contents of the next Ready, and the state that the previous one reported.
         self._ready_number = 0
         self._messages: list[Message] = []
         self._after_persist: list[Message] = []
@@ -139,13 +141,13 @@ class Raft:
         self._snapshot_to_install: Snapshot | None = None
         self._previous_hard_state = (self.term, self.vote, self.log.commit)
         self._previous_soft_state = ("", FOLLOWER)
-        # Writes of term and vote that are not durable yet: (number of the Ready, term, vote).
+        # Writes of the term and vote that are not yet durable, as (Ready number, term, vote).
         self._vote_writes: deque[tuple[int, int, str]] = deque()
         self._durable_term, self._durable_vote = self.term, self.vote
-        self._unapplied_conf: deque[Entry] = deque()  # handed out as committed, not applied yet
+        self._unapplied_conf: deque[Entry] = deque()  # committed but not yet applied
         self.role = FOLLOWER
-        self._elections_lost = 0  # since a leader was last heard
-        # (round to be confirmed, commit index, context) of each read.
+        self._elections_lost = 0  # since the last contact with a leader
+        # Each read's (round to be confirmed, commit index, context).
         self._pending_reads: deque[tuple[int, int, bytes]] = deque()
         self._become_follower(self.term, "")
         if meta.index:
@@ -154,23 +156,23 @@ class Raft:
             self._set_membership(config.voters, config.learners)
 
     def _reset(self, term: int) -> None:
-        """Reset the state of all roles."""
+        """Reset all role-specific state."""
         if term != self.term:
             self.term, self.vote = term, ""
         self.leader = ""
         self.election_elapsed = self.heartbeat_elapsed = 0
         self.timeout_ticks = self._draw_timeout()
-        # Of a candidate.
+        # Candidate state.
         self.votes: dict[str, bool] = {}
-        # Of a leader: its peers and itself, membership changes, leader transfer ...
+        # Leader state: replication progress, membership changes and leader transfer.
         self.progress: dict[str, Progress] = {}
         self.pending_conf_index = self._noop_index = self._urgent_index = 0
         self.transferee = ""
         self._transfer_sent = self._lease_over = False
         self._broadcast_entries = self._broadcast_commit = False
-        # ... a commit index that waits for the disk, and the Ready that writes it ...
+        # A commit index that must be persisted first, and the number of the Ready that writes it.
         self._commit_to_store = self._commit_write = 0
-        # ... heartbeat rounds, the (number, time) of those that may extend the lease, and reads.
+        # Heartbeat rounds, the (number, send time) of rounds that may extend the lease, and reads.
         self._round = self._confirmed_round = self._round_elapsed = 0
         self._round_requested = False
         self._sent_rounds: deque[tuple[int, int]] = deque()
@@ -181,10 +183,11 @@ class Raft:
         self._pending_reads.clear()
 
     def _draw_timeout(self) -> int:
-        """A random election timeout; to a fixed one, lost elections add a growing random part.
+        """Choose an election timeout, which is random unless a fixed one is configured.
 
-        Nodes with equal timeouts would split the vote for ever.  And without pre-votes the node with
-        the shortest timeout could prevent an election that it cannot win itself.
+        After lost elections, a growing random amount is added to a fixed timeout. Otherwise, nodes
+        with equal timeouts would split the vote forever and, without pre-vote, the node with the
+        shortest timeout could keep disrupting an election that it cannot win.
         """
         fixed_ticks, ticks = self.config.election_timeout_ticks, self.config.election_ticks
         if fixed_ticks is None:
@@ -200,7 +203,7 @@ class Raft:
         self.role, self.leader = FOLLOWER, leader
 
     def _become_leader(self) -> None:
-        """Append an empty entry: before it commits, no older entry may commit and no read may start."""
+        """Become the leader and append a no-op. Older entries and reads wait for it to commit."""
         log = self.log
         self._reset(self.term)
         self.role, self.leader = LEADER, self.node
@@ -215,7 +218,7 @@ class Raft:
     # -- messages and ticks ----------------------------------------------------------------------
 
     def step(self, message: Message, now_ns: int) -> None:
-        """A message has arrived.  It may be late, duplicated or out of order, but never corrupted."""
+        """Handle a message, which may be late, duplicated or reordered, but never corrupted."""
         if now_ns > self._now:
             self._now = now_ns
         if message.term != self.term and not self._compare_terms(message):
@@ -239,11 +242,12 @@ class Raft:
             self._on_timeout_now()
 
     def _compare_terms(self, message: Message) -> bool:
-        """The message is from another term: follow a higher one; False if the message is dropped.
+        """Handle a message from a different term. Return False if the message is dropped.
 
-        While a leader is heard, vote requests are dropped without a reply.  So a node that cannot hear
-        the leader does not disturb those that can.  A pre-vote does not change the term, nor does its
-        grant, which carries the term of the election that would follow.
+        A higher term makes this node a follower. However, while this node is in contact with a
+        leader, it drops vote requests without replying, so that a node that has lost contact cannot
+        disrupt the group. Neither a pre-vote request nor its grant changes the term, although both
+        carry the term of the election that would follow.
         """
         kind = message.kind
         if message.term < self.term:
@@ -266,11 +270,11 @@ class Raft:
         return True
 
     def _answer_lower_term(self, message: Message) -> None:
-        """Tell the new term to a leader of an earlier one, and to a pre-candidate.
+        """Send the current term to a stale leader or pre-candidate.
 
-        Without the first, a node whose term grew while it was cut off would never rejoin: it refuses
-        the leader's messages, and its own vote requests are dropped.  Other messages of a lower term
-        are obsolete.
+        Without the reply to a stale leader, a node whose term increased while it was isolated could
+        never rejoin, because it rejects the leader's messages and its own vote requests are
+        dropped. All other messages from a lower term are obsolete.
         """
         kind = message.kind
         if kind is APPEND or kind is HEARTBEAT:
@@ -281,7 +285,7 @@ class Raft:
             self._refuse_vote(message)
 
     def tick(self, now_ns: int) -> None:
-        """One tick has passed; ``now_ns`` is the node's monotonic clock."""
+        """Advance the timers by one tick. ``now_ns`` is the node's monotonic clock."""
         if now_ns > self._now:
             self._now = now_ns
         self.election_elapsed += 1
@@ -297,22 +301,22 @@ class Raft:
                 return
         self.heartbeat_elapsed += 1
         self._round_elapsed += 1
-        # Heartbeats of a round that still has not confirmed its reads may be lost.
+        # If a round has still not confirmed its reads, its heartbeats may have been lost.
         reads_are_late = self._pending_reads and self._round_elapsed > 1
         if reads_are_late or self.heartbeat_elapsed >= self.config.heartbeat_ticks:
             self._send_heartbeats()
 
     def _send(self, kind: MessageKind, to: str, log_index: int = 0, commit: int = 0) -> None:
-        """Queue a small message that may be sent at once."""
+        """Queue a small message that does not have to wait for the disk."""
         self._messages.append(Message(kind, self.node, to, self.term, log_index, 0, commit))
 
     # -- elections: the paper, 5.2 and 5.4.1; pre-vote: dissertation, 9.6 ------------------------
 
     def campaign(self) -> bool:
-        """Start an election now, as if the election timer had expired; False if this node must not.
+        """Start an election as if the election timer had expired. Return False if that is forbidden.
 
-        With lease reads a node that heard a leader less than E ticks ago must not: by voting for
-        itself it would break the promise on which that leader's lease relies.
+        With lease reads, a node must not campaign within E ticks of hearing from a leader. Voting
+        for itself would break the guarantee that the leader's lease depends on.
         """
         if self.role is LEADER or not self._may_campaign():
             return False
@@ -322,7 +326,7 @@ class Raft:
             coverage.CANDIDATE_AGAIN.reached()
         if self.config.pre_vote:
             coverage.PRE_VOTE.reached()
-            # Request votes without raising the term, because that would depose a leader.
+            # Request votes without incrementing the term, which would depose the current leader.
             self._reset(self.term)
             self.role = Role.PRE_CANDIDATE
             self._request_votes(PRE_VOTE, self.term + 1)
@@ -332,10 +336,10 @@ class Raft:
         return True
 
     def _may_campaign(self) -> bool:
-        """Is it a voter with its state installed, and does it know the current membership?
+        """Whether this node is a voter with its snapshot installed and an up-to-date membership.
 
-        A membership change takes effect when it is applied.  After one that is committed, but not
-        applied here, this node's majority may no longer be one.
+        A membership change takes effect when it is applied. If one is committed but not yet applied
+        locally, this node's idea of a majority may be wrong.
         """
         log = self.log
         if self.node not in self.electors or log.stable < log.offset:
@@ -347,9 +351,9 @@ class Raft:
         return True
 
     def _start_election(self, *, transfer: bool = False) -> None:
-        """Raise the term, vote for itself, and request the votes of the others.
+        """Increment the term, vote for this node, and request the other voters' votes.
 
-        Its own vote counts once it is durable, like any other: see ``persisted``.
+        Like any other vote, the node's own vote only counts once it is durable. See ``persisted``.
         """
         self._reset(self.term + 1)
         self.vote = self.node
@@ -358,7 +362,7 @@ class Raft:
         self._request_votes(VOTE, self.term, transfer=transfer)
 
     def _request_votes(self, kind: MessageKind, term: int, *, transfer: bool = False) -> None:
-        """A VOTE is sent once the candidate's own vote is durable; a PRE_VOTE needs no write."""
+        """Queue vote requests. A VOTE waits until the own vote is durable, but a PRE_VOTE does not."""
         last, last_term = self.log.last, self.log.last_term()
         queue = self._messages if kind is PRE_VOTE else self._after_persist
         queue += [
@@ -368,7 +372,7 @@ class Raft:
         ]
 
     def _on_vote_request(self, message: Message) -> None:
-        """PRE_VOTE and VOTE, for the current term or (pre-vote only) a higher one."""
+        """Handle a VOTE for the current term, or a PRE_VOTE for the current or a higher term."""
         is_pre_vote = message.kind is PRE_VOTE
         sender = message.sender
         can_vote = (
@@ -397,20 +401,20 @@ class Raft:
             self._send_vote_grant(message)
 
     def accepts_log(self, last_term: int, last_index: int) -> bool:
-        """Is a log with this last entry at least as up to date as this node's?"""
+        """Whether a log with this last entry is at least as up to date as this node's log."""
         return (last_term, last_index) >= (self.log.last_term(), self.log.last)
 
     def in_lease(self) -> bool:
-        """Was a leader heard less than E ticks ago?  Then there is no reason for an election.
+        """Whether this node heard from a leader less than E ticks ago, so no election is needed.
 
-        This is E, not the random timeout: a leader's lease relies on E at every follower.  Other
-        implementations also require that the leader is known.  That is left out on purpose: a node
-        that a late reply has moved to a higher term no longer knows its leader, but that leader may
-        still hold a lease that relies on this node.
+        The limit is E rather than the randomized timeout, because a leader's lease assumes E at
+        every follower. Other implementations also require the leader to be known. That condition is
+        omitted on purpose: a late reply can move a node to a higher term and make it forget its
+        leader, while that leader still holds a lease that depends on this node.
 
-        A lease relies on the TIME of E - 1 ticks.  Counting ticks does not guarantee that: after a
-        pause an overdue tick may follow right after the heartbeat, and the next one right after that.
-        So with leases the clock must agree.
+        A lease depends on the *duration* of E - 1 ticks, which counting ticks does not guarantee.
+        After a pause, an overdue tick may fire right after the heartbeat, with the next tick right
+        behind it. With leases enabled, the clock is therefore checked as well.
         """
         return self.config.check_quorum and (
             self.role is LEADER
@@ -419,7 +423,7 @@ class Raft:
         )
 
     def _send_vote_grant(self, message: Message) -> None:
-        """A granted vote must survive a restart BEFORE the candidate learns of it."""
+        """Grant a vote. The vote must be durable *before* the candidate receives it."""
         self._after_persist.append(Message(VOTE_REPLY, self.node, message.sender, message.term))
 
     def _refuse_vote(self, message: Message) -> None:
@@ -427,7 +431,7 @@ class Raft:
         self._messages.append(Message(kind, self.node, message.sender, self.term, reject=True))
 
     def _on_vote_reply(self, message: Message) -> None:
-        """A granted pre-vote repeats the requested term; a refusal carries the voter's own term."""
+        """Handle a vote reply. A granted pre-vote has the requested term, a rejection the voter's."""
         if message.kind is VOTE_REPLY:
             counts = self.role is Role.CANDIDATE
         else:
@@ -439,10 +443,10 @@ class Raft:
             coverage.VOTE_LATE.reached()
 
     def _count_vote(self, voter: str, *, granted: bool) -> None:
-        """Count the first reply of each voter.
+        """Count the first reply from each voter.
 
-        In a joint configuration a candidate needs a majority of both halves, and loses if it cannot get
-        one of them.
+        In a joint configuration, a candidate needs a majority of both halves, and loses as soon as
+        either becomes impossible.
         """
         if voter not in self.electors:
             return
@@ -470,11 +474,11 @@ class Raft:
     # -- check-quorum and leader transfer: dissertation, 6.2 and 3.10 ----------------------------
 
     def _check_quorum(self) -> bool:
-        """Every E ticks: has a majority replied since the last check?  False: stepped down.
+        """Check that a majority replied in the last E ticks. If not, step down and return False.
 
-        So a leader without a majority steps down after E to 2E ticks.  The check also cancels a leader
-        transfer that has not succeeded, and gives up a snapshot that was not acknowledged for two
-        periods: it may be lost.
+        A leader without a majority therefore steps down after E to 2E ticks. This check also
+        cancels an unfinished leader transfer, and abandons a snapshot that has not been
+        acknowledged for two periods and may have been lost.
         """
         if self.transferee:
             coverage.TRANSFER_CANCELLED.reached()
@@ -484,7 +488,7 @@ class Raft:
             coverage.QUORUM_LOST.reached()
             self._become_follower(self.term, "")
             return False
-        self._advance_commit()  # starts the transfer again if the commit waits for a successor
+        self._advance_commit()  # restarts the transfer if a commit is waiting for a successor
         for name, peer in self.progress.items():
             peer.active = name == self.node
             if peer.flow is Flow.SNAPSHOT:
@@ -496,13 +500,14 @@ class Raft:
         return True
 
     def transfer_leader(self, to: str) -> bool:
-        """Make ``to`` the leader: bring it up to date, then tell it to campaign at once.
+        """Transfer leadership to ``to``: bring its log up to date, then make it campaign immediately.
 
-        Until then, or for E ticks, proposals are refused; another target replaces this one.
+        Proposals are rejected until the transfer completes, or for at most E ticks. A transfer to
+        another target replaces this one.
 
         Returns:
-            False if it cannot begin: not the leader, or ``to`` is this node, no voter, or waiting
-            for a snapshot.
+            False if the transfer cannot start, because this node is not the leader, or because
+                ``to`` is this node, is not a voter, or is waiting for a snapshot.
         """
         if self.role is not LEADER or to == self.node or to not in self.voters:
             return False
@@ -523,7 +528,7 @@ class Raft:
         return True
 
     def _hand_over(self, progress: Progress) -> None:
-        """If the target has the whole log, let it campaign.  That ends the lease."""
+        """Send TIMEOUT_NOW once the target has the whole log. This ends the lease."""
         if progress.match == self.log.last and not self._transfer_sent:
             self._transfer_sent = self._lease_over = True
             self._lease_until_ns = 0
@@ -531,7 +536,7 @@ class Raft:
             self._send(TIMEOUT_NOW, self.transferee)
 
     def _on_timeout_now(self) -> None:
-        """Campaign without pre-vote; with ``transfer`` set, voters grant it despite the lease."""
+        """Campaign without a pre-vote. The ``transfer`` flag makes voters ignore the lease."""
         if self.role is FOLLOWER and self._may_campaign():
             coverage.TRANSFER_RECEIVED.reached()
             self._start_election(transfer=True)
@@ -541,16 +546,17 @@ class Raft:
     # -- the log, on a leader: the paper, 5.3 and 5.4 --------------------------------------------
 
     def propose(self, data: bytes, *, urgent: bool = False) -> tuple[int, int] | None:
-        """Append ``data`` to the log, if this node leads.
+        """Append ``data`` to the log, if this node is the leader.
 
-        ``urgent``: the other members should apply it soon, so they are told at once when it is
-        committed.
+        With ``urgent``, the other members are notified as soon as the entry is committed, so that
+        they can apply it promptly.
 
         Returns:
-            (index, term) of the entry: it is committed if an entry with both is ever applied, and
-            lost if an entry of another term is applied at that index.  None if it was refused BEFORE it
-            was appended (not the leader, a transfer is running, too many entries are uncommitted):
-            it definitely has no effect.
+            The entry's (index, term). The entry is committed if an entry with that index and term
+                is ever applied, and lost if an entry of another term is applied at that index. None
+                if the proposal was rejected *before* it was appended, in which case it definitely
+                has no effect. This happens if the node is not the leader, a leader transfer is in
+                progress, or too many entries are uncommitted.
         """
         log = self.log
         if (
@@ -572,23 +578,23 @@ class Raft:
         return index, self.term
 
     def may_ack_early(self, index: int) -> bool:
-        """May a write be acknowledged before ``index`` is committed?  Never, in a correct core.
+        """Whether a write may be acknowledged before ``index`` commits. Always False here.
 
-        The shell calls it right after ``propose``; a seeded bug overrides it.
+        The shell calls this right after ``propose``. A seeded bug overrides it.
         """
         return False
 
     def _append(self, kind: EntryKind, data: bytes) -> int:
-        """Append an entry to this leader's log; it is sent with the next Ready."""
+        """Append an entry to the leader's log. It is sent with the next Ready."""
         index = self.log.last + 1
         self.log.append(Entry(index, self.term, kind, data))
         self._broadcast_entries = True
         return index
 
     def _send_append(self, to: str, progress: Progress, *, send_if_empty: bool) -> None:
-        """Send appends until the peer's window is full or the log ends.
+        """Send appends until the peer's window is full or the end of the log is reached.
 
-        ``send_if_empty``: send at least one, even without entries.
+        With ``send_if_empty``, send at least one append, even if it has no entries.
         """
         if progress.paused or progress.flow is Flow.SNAPSHOT:
             return
@@ -620,11 +626,11 @@ class Raft:
                 return
 
     def _send_snapshot(self, to: str, progress: Progress) -> None:
-        """Send a snapshot, as the log no longer has the entries that an active peer needs.
+        """Send a snapshot to an active peer that needs entries which have been compacted.
 
-        A node refuses a snapshot whose membership does not include it.  If the current snapshot is from
-        before the peer was added, the shell has to take a new one, and the next heartbeat reply
-        triggers another attempt.
+        A node rejects a snapshot whose membership does not include it. If the current snapshot
+        predates the peer, the shell must take a new one, and the next heartbeat reply triggers
+        another attempt.
         """
         snapshot = self.snapshot
         if not progress.active or snapshot is None:
@@ -656,7 +662,7 @@ class Raft:
             progress.replicate()
         if index > self.log.commit:
             self._advance_commit()
-        # A paused peer has missed the broadcast of an urgent commit, unless that is still to be sent.
+        # A paused peer has missed the broadcast of an urgent commit, unless that is still pending.
         lacks_urgent_commit = progress.commit_sent < self._urgent_index <= self.log.commit
         send_if_empty = was_paused and lacks_urgent_commit and not self._broadcast_commit
         if send_if_empty or progress.next <= self.log.last:
@@ -665,7 +671,7 @@ class Raft:
             self._hand_over(progress)
 
     def _on_append_refused(self, message: Message, progress: Progress) -> None:
-        """Move ``next`` back to where the logs may agree, skipping whole terms, and send again."""
+        """Move ``next`` back to where the logs may match, skipping whole terms, and resend."""
         hint = message.hint_index
         if message.hint_term > 0:
             hint, _ = self.log.find_conflict_by_term(hint, message.hint_term)
@@ -675,11 +681,12 @@ class Raft:
             self._send_append(message.sender, progress, send_if_empty=True)
 
     def _advance_commit(self) -> None:
-        """Commit what a majority has made durable.
+        """Commit the entries that are durable on a majority.
 
-        This node's own ``match`` is what is durable here; learners do not count.  The other members
-        learn the new commit index from the next append or heartbeat (as in TiKV): a separate message
-        would double the messages of each write, so only urgent entries get one.
+        The leader's own ``match`` covers only its durable entries, and learners do not count. As in
+        TiKV, the other members learn the new commit index from the next append or heartbeat. A
+        separate message would double the number of messages per write, so only urgent entries get
+        one.
         """
         log, index = self.log, self._majority_value("commit", _MATCH)
         if index <= log.commit:
@@ -690,12 +697,14 @@ class Raft:
             self._commit(index)
 
     def _may_commit_changes(self, index: int) -> bool:
-        """The commit index of a membership change must first be on the disk of a remaining member.
+        """Whether ``index`` can be committed now, given the membership changes up to it.
 
-        Removed members, perhaps a majority of the old configuration, end as soon as they learn of the
-        commit.  A remaining member that forgets the commit in a power loss would wait for their votes
-        for ever.  So the leader first writes the commit index to its own disk.  If the change removes
-        the leader itself, it transfers the leadership, and its successor commits the change.
+        The commit index of a membership change must first be durable on a member that remains. The
+        removed members, which may be a majority of the old configuration, shut down as soon as they
+        learn of the commit. If a remaining member then forgot the commit in a power loss, it would
+        wait for their votes forever. The leader therefore persists the commit index first. If the
+        change removes the leader itself, it transfers leadership, and its successor commits the
+        change.
         """
         log = self.log
         entries = log.entries[log.commit - log.offset : index - log.offset]
@@ -722,25 +731,25 @@ class Raft:
         self.log.commit_to(index)
 
     def tell_commit(self, to: str) -> None:
-        """Send the commit index to ``to``, unless an append has done so: a read there waits for it."""
+        """Send the commit index to ``to``, where a read is waiting for it, unless already sent."""
         progress = self.progress.get(to)
         if progress is not None and progress.commit_sent < self.log.commit:
             self._send_append(to, progress, send_if_empty=True)
 
     def _may_commit(self, index: int) -> bool:
-        """Only an entry of the current term commits by counting replicas (the paper, 5.4.2, figure 8).
+        """Whether ``index`` is from the current term, so that counting replicas can commit it.
 
-        A later leader may still overwrite an older entry, although a majority has it.  That one commits
-        together with the first later entry of the current term.
+        A later leader may overwrite an older entry even if a majority has it (the paper, 5.4.2 and
+        figure 8). Such an entry is committed together with the next entry of the current term.
         """
         return self.log.term(index) == self.term
 
     # -- the log, on a follower ------------------------------------------------------------------
 
     def _follow_leader(self, sender: str) -> bool:
-        """Follow the leader of the current term, from which a message arrived.
+        """Follow the sender of a message as the leader of the current term.
 
-        False if this node itself leads the term.
+        Return False if this node is itself the leader of that term.
         """
         role = self.role
         if role is LEADER:
@@ -770,7 +779,7 @@ class Raft:
         else:
             log.check_committed(prev_index, message.log_term, ())
             coverage.LOGS_DIFFER.reached()
-            # Refuse it, and say up to where the logs may agree.
+            # Reject the append, with a hint at the last index where the logs may match.
             hint_index, hint_term = log.find_conflict_by_term(prev_index, message.log_term)
             self._messages.append(
                 Message(
@@ -786,10 +795,10 @@ class Raft:
             )
 
     def _merge_entries(self, prev_index: int, entries: tuple[Entry, ...]) -> None:
-        """Append new entries; truncate the log only from the first entry whose TERM differs.
+        """Append new entries, truncating the log only from the first entry whose *term* differs.
 
-        Matching entries stay, and so do all that follow them: this append may be old, and the later
-        entries may have been acknowledged since.
+        Matching entries are kept, and so are the entries after them. The append may be a delayed
+        one, and those later entries may already have been acknowledged.
         """
         log = self.log
         for position, entry in enumerate(entries):
@@ -811,12 +820,12 @@ class Raft:
             coverage.TRUNCATED_CONF.reached()
 
     def _send_append_ack(self, to: str, index: int) -> None:
-        """Acknowledge that everything up to ``index`` is durable here, and equal to the leader's log.
+        """Acknowledge that the log up to ``index`` is durable and matches the leader's.
 
-        So it waits for the disk.  A later leader may truncate these entries before the acknowledgement
-        is sent.  That does no harm: they were in this log before this node voted in, or learned of, a
-        later term, and writes reach the disk in order.  So a later leader that was elected with this
-        node's vote has these entries if they were committed.
+        The acknowledgment waits for the disk, so a later leader may truncate these entries before
+        it is sent. That is safe, because the entries were in this log before the node voted in or
+        learned of a later term, and writes reach the disk in order. If the entries were committed,
+        any later leader that this node voted for has them.
         """
         self._after_persist.append(Message(APPEND_REPLY, self.node, to, self.term, index))
 
@@ -828,7 +837,7 @@ class Raft:
         if self._wants_snapshot(meta) and self.node in meta.members:
             if self._log_has(meta):
                 coverage.SNAPSHOT_NEEDLESS.reached()
-                log.commit_to(meta.index)  # the log has all entries, so the state is not needed
+                log.commit_to(meta.index)  # the log has all entries, so no install is needed
             else:
                 coverage.SNAPSHOT_RESTORED.reached()
                 if log.last > log.commit:
@@ -844,26 +853,27 @@ class Raft:
         self._send_append_ack(message.sender, log.commit)
 
     def _wants_snapshot(self, meta: SnapshotMeta) -> bool:
-        """A delayed older snapshot would undo committed entries."""
+        """Whether the snapshot is new enough. An older one would undo committed entries."""
         return meta.index > self.log.commit
 
     def _log_has(self, meta: SnapshotMeta) -> bool:
-        """Does this log have all entries of the snapshot?"""
+        """Whether this log already has all entries that the snapshot covers."""
         return self.log.term(meta.index) == meta.term
 
     def append_committed(
         self, prev_index: int, prev_term: int, entries: tuple[Entry, ...]
     ) -> bool:
-        """Append ``entries``, which are committed and follow the entry (prev_index, prev_term).
+        """Append committed ``entries`` that follow the entry (prev_index, prev_term).
 
-        For a shell that has learned this from another log.  False if they do not continue this log:
-        then only the leader can send the missing entries, or a snapshot.
+        This is for a shell that has obtained the entries from another group's log. Return False if
+        they do not continue this log. Only the leader can then fill the gap, with entries or a
+        snapshot.
         """
         log, last = self.log, entries[-1]
         if last.index <= log.commit:
             return True
         if log.term(last.index) != last.term:
-            if prev_index < log.offset:  # compacted, so committed and the same in both logs
+            if prev_index < log.offset:  # compacted entries are committed, so they match
                 entries = tuple(entry for entry in entries if entry.index > log.offset)
                 prev_index, prev_term = log.offset, log.offset_term
             if log.term(prev_index) != prev_term:
@@ -878,29 +888,31 @@ class Raft:
 
     # -- heartbeats, ReadIndex, lease: dissertation, 6.4 -----------------------------------------
     #
-    # Heartbeats are sent in numbered ROUNDS, and a reply repeats the number.  Once a majority has
-    # replied to round r or a later one (in this term), there was no later leader when round r was SENT.
-    # So:
+    # Heartbeats are sent in numbered *rounds*, and each reply echoes the number. Once a majority
+    # has replied to round r or a later one in this term, no later leader existed when round r was
+    # *sent*. This has two uses:
     #
-    # - A read that arrived before round r was sent may be served at the commit index of its arrival.
-    #   Reads that arrive while a round is in flight share the next one.  Such a round goes only to a
-    #   majority: to the members that replied fastest recently.  If one of them does not reply, a
-    #   heartbeat to all follows after two ticks.
-    # - The leader may read locally for some time after round r was sent: the lease.  It is shorter than
-    #   the time for which those who replied refuse to elect another leader.  It counts from the
-    #   sending, not from the replies, which may have taken long.
+    # - A read that arrived before round r was sent can be served at the commit index from when it
+    #   arrived. Reads that arrive while a round is in flight share the next round. Such a round is
+    #   sent only to the majority that has recently replied fastest. If one of those members does
+    #   not reply, a heartbeat is broadcast to all members after two ticks.
+    # - The leader holds a lease, and can read locally, for some time after round r was sent. The
+    #   lease is shorter than the time for which the members that replied withhold their votes. It
+    #   starts when the round is sent, because the replies may have been delayed.
     #
-    # Both need a committed entry of the current term: before that, a new leader does not know what its
-    # predecessors have committed.
+    # Both require a committed entry in the current term. Until then, a new leader cannot be sure
+    # which entries its predecessors have committed.
 
     def read_index(self, context: bytes, now_ns: int) -> bool:
-        """Begin a linearizable read.
+        """Start a linearizable read.
 
-        A Ready will bring a :class:`ReadState` with ``context``, or list it in ``dropped_reads``.
+        A later Ready either contains a :class:`ReadState` with this ``context``, or lists the
+        context in ``dropped_reads``.
 
         Returns:
-            False if it cannot begin: not the leader, no entry of the current term is committed yet, or
-            too many reads wait.  The caller may retry, here or elsewhere.
+            False if the read cannot start, because this node is not the leader, no entry of the
+                current term is committed yet, or too many reads are pending. The caller may retry
+                on this node or another.
         """
         if now_ns > self._now:
             self._now = now_ns
@@ -915,7 +927,7 @@ class Raft:
         return True
 
     def _await_round(self, index: int, context: bytes) -> None:
-        """Let a read wait for the next round: one that is already in flight does not confirm it."""
+        """Queue a read for the next round. A round that is already in flight cannot confirm it."""
         self._pending_reads.append((self._round + 1, index, context))
         self._round_requested = self._pending_reads[0][0] > self._round
 
@@ -923,11 +935,11 @@ class Raft:
         return self.log.commit >= self._noop_index
 
     def lease_valid(self, now_ns: int) -> bool:
-        """May the leader serve a read from its own state now, without a majority's confirmation?
+        """Whether the leader may serve a read locally now, without confirmation from a majority.
 
-        ``now_ns`` must be read AFTER the state that is returned (or with nothing in between).  The
-        first entry of the current term must be applied: then the state has everything that earlier
-        leaders have acknowledged.
+        ``now_ns`` must be read *after* the state that the read returns, or atomically with it. The
+        first entry of the current term must also have been applied, so that the state includes
+        everything that earlier leaders acknowledged.
         """
         if now_ns >= self._lease_until_ns > 0:
             coverage.LEASE_LAPSED.reached()
@@ -939,16 +951,16 @@ class Raft:
         )
 
     def _send_heartbeats(self) -> None:
-        """Send a round to all peers, which also prevents elections and reveals lost appends."""
+        """Send a heartbeat round to all peers, which prevents elections and detects lost appends."""
         self.heartbeat_elapsed = 0
         for name in self.peers:
             self.progress[name].heartbeat_awaited = True
         self._send_round(self.peers)
 
     def _quickest_majority(self) -> dict[str, None]:
-        """The peers that replied fastest and form a majority with this node.
+        """Return the fastest peers that form a majority together with this node.
 
-        In a joint configuration, a majority of each half.
+        In a joint configuration, they form a majority of each half.
         """
         progress = self.progress
         quickest: dict[str, None] = {}
@@ -959,12 +971,12 @@ class Raft:
         return quickest
 
     def _send_round(self, peers: Iterable[str]) -> None:
-        """Send a heartbeat to each of them.  Its commit index is limited to the peer's ``match``."""
+        """Send a heartbeat to each of ``peers``, with the commit index capped at its ``match``."""
         self._round_requested = False
         self._round_elapsed = 0
         self._round += 1
         if self.config.lease_reads and len(self._sent_rounds) < MAX_OPEN_ROUNDS:
-            # The shell sends it at ``_now`` or later.
+            # The shell sends the round at ``_now`` or later.
             self._sent_rounds.append((self._round, self._now))
         commit = self.log.commit
         for name in peers:
@@ -978,11 +990,12 @@ class Raft:
             self._send(HEARTBEAT_REPLY, message.sender, message.log_index)
 
     def _on_heartbeat_reply(self, message: Message) -> None:
-        """The peer is alive: resume appends that may be stuck, and count its reply to the round.
+        """Mark the peer as active, resume any stuck appends, and count its reply toward the round.
 
-        An append is sent even if the window is full (then it is empty): if all appends in flight were
-        lost, the peer refuses this one, and that returns it to PROBE.  This happens once for each
-        heartbeat to all.  Rounds of reads are so frequent that appends are usually in flight, not lost.
+        If the window is full, an empty append is sent anyway. If all appends in flight were lost,
+        the peer rejects this one, which returns it to PROBE. This is done only once per broadcast
+        heartbeat. Read rounds are so frequent that outstanding appends are usually in flight rather
+        than lost.
         """
         progress = self.progress.get(message.sender)
         if progress is None:
@@ -999,7 +1012,7 @@ class Raft:
                 self._confirm_rounds()
 
     def _confirm_rounds(self) -> None:
-        """Find the latest round that a majority has confirmed, release its reads, extend the lease."""
+        """Find the latest round confirmed by a majority, release its reads, and extend the lease."""
         self.progress[self.node].acked_round = self._round
         confirmed_round = self._majority_value("contact", _ACKED)
         if confirmed_round <= self._confirmed_round:
@@ -1014,10 +1027,10 @@ class Raft:
         self._renew_lease(confirmed_round)
 
     def _renew_lease(self, confirmed_round: int) -> None:
-        """Extend the lease, which runs from the sending of the confirmed round; it never gets shorter.
+        """Extend the lease, counting from when the confirmed round was sent. It never shrinks.
 
-        A TIMEOUT_NOW ends it for the rest of the term: that message may arrive late, and its receiver
-        is elected even if its voters have just heard this leader.
+        Sending TIMEOUT_NOW ends the lease for the rest of the term. That message may arrive late,
+        and its receiver can be elected even by voters that have just heard from this leader.
         """
         sent_rounds = self._sent_rounds
         while sent_rounds and sent_rounds[0][0] <= confirmed_round:
@@ -1027,22 +1040,24 @@ class Raft:
 
     # -- membership: dissertation, 4.1 and 4.3 ---------------------------------------------------
     #
-    # A change takes effect when it is APPLIED.  A simple one adds or removes at most one voter, so any
-    # majority of the old voters shares a node with any majority of the new ones, as long as changes do
-    # not overlap.  (No member is two changes behind: the append that brings a change also says that the
-    # previous one is committed.)  A joint one may exchange several voters at once.  Between entering
-    # and leaving, elections, commits and contact need a majority of the old AND of the new voters.
+    # A change takes effect when it is *applied*. A simple change adds or removes at most one voter,
+    # so any majority of the old voters overlaps any majority of the new ones, provided that only
+    # one change is pending at a time. No member can be two changes behind, because the append that
+    # carries a change also marks the previous one as committed.
     #
-    # A joint change does not remove members.  It demotes voters, which become learners when the joint
-    # configuration is left, and simple changes remove these afterwards.  (TiKV and its placement driver
-    # do the same: a peer never disappears while both halves count.)
+    # A joint change can swap several voters at once. While the configuration is joint, elections,
+    # commits and quorum checks need a majority of *both* the old and the new voters.
+    #
+    # A joint change does not remove members. It demotes voters, which become learners when the
+    # joint configuration is left, and simple changes then remove them. TiKV and its placement
+    # driver do the same, so that a peer never disappears while the configuration is joint.
 
     def _set_membership(
         self, voters: tuple[str, ...], learners: tuple[str, ...], outgoing: tuple[str, ...] = ()
     ) -> None:
-        """Set the members; with ``outgoing`` the configuration is joint.
+        """Set the membership. A nonempty ``outgoing`` makes the configuration joint.
 
-        ``electors`` are the voters of both halves.
+        ``electors`` is the union of the voters of both halves.
         """
         self.voters, self.learners, self.outgoing = voters, learners, outgoing
         self.electors = voters + tuple(name for name in outgoing if name not in voters)
@@ -1054,16 +1069,16 @@ class Raft:
         }
 
     def _quorum(self, purpose: str, voter_count: int) -> int:
-        """The size of a majority of that many voters: any two majorities share a voter.
+        """Return the majority size for this many voters. Any two majorities share a voter.
 
-        ``purpose`` is ``vote``, ``commit``, or ``contact`` (check-quorum, ReadIndex).
+        ``purpose`` is ``vote``, ``commit``, or ``contact`` (for check-quorum and ReadIndex).
         """
         return voter_count // 2 + 1
 
     def _majority_value(self, purpose: str, value_of: Callable[[Progress], int]) -> int:
-        """The largest value that a majority has reached: in a joint configuration, of each half.
+        """Return the largest value reached by a majority (of each half, in a joint configuration).
 
-        Learners do not count, nor does a leader that is not a voter.
+        Learners do not count, and neither does a leader that is not a voter.
         """
         progress_of, lowest = self.progress.__getitem__, []
         for half, quorum in self._majorities[purpose]:
@@ -1073,12 +1088,13 @@ class Raft:
     def propose_conf(
         self, *changes: ConfChange, joint: bool = False, context: bytes = b""
     ) -> tuple[int, int] | None:
-        """Append a membership change; returns the same as ``propose``.
+        """Append a membership change. The return value is as for ``propose``.
 
-        Either one change; or ``joint`` with several, and later ``joint`` with none, which leaves the
-        joint configuration.  It is refused if :meth:`_conf_overlaps`, if it does not fit the current
-        configuration, or if this leader would no longer be a voter: it should transfer its leadership
-        first.  (It may enter a joint configuration that demotes it, but not leave it.)
+        Pass a single change, or pass ``joint`` with several changes and later ``joint`` with none
+        to leave the joint configuration. The proposal is rejected if :meth:`_conf_overlaps` is
+        true, if it is invalid for the current configuration, or if this leader would no longer be a
+        voter. In the last case, the leader should transfer leadership first. A leader may enter a
+        joint configuration that demotes it, but may not leave it.
         """
         if self.role is not LEADER or self.transferee:
             return None
@@ -1094,10 +1110,10 @@ class Raft:
         return index, self.term
 
     def _conf_overlaps(self) -> bool:
-        """Is an earlier change, or the first entry of the current term, not applied yet?
+        """Whether an earlier change, or the first entry of the current term, is still unapplied.
 
-        Without the second condition, changes of two leaders may lead to disjoint majorities (Ongaro,
-        raft-dev, 2015).
+        Without the second condition, changes from two leaders could produce disjoint majorities
+        (Ongaro, raft-dev mailing list, 2015).
         """
         applied = self.log.applied
         return self.pending_conf_index > applied or applied < self._noop_index
@@ -1119,7 +1135,7 @@ class Raft:
     def _members_after(
         self, changes: tuple[ConfChange, ...]
     ) -> tuple[tuple[str, ...], tuple[str, ...]]:
-        """Voters and learners after ``changes``."""
+        """Return the voters and learners after ``changes``."""
         voters, learners = self.voters, self.learners
         for change in changes:
             name = change.node
@@ -1138,13 +1154,13 @@ class Raft:
         return voters or self.voters
 
     def refuse_conf(self, index: int) -> None:
-        """The change at ``index`` must have no effect; to be called before ``applied(index)``."""
+        """Discard the membership change at ``index``. Must be called before ``applied(index)``."""
         self._unapplied_conf = deque(
             entry for entry in self._unapplied_conf if entry.index != index
         )
 
     def applied(self, index: int) -> None:
-        """The shell has applied everything up to ``index``; membership changes take effect now."""
+        """Record that the shell has applied up to ``index``. Membership changes take effect now."""
         self.log.note_applied(index)
         unapplied_conf = self._unapplied_conf
         while unapplied_conf and unapplied_conf[0].index <= index:
@@ -1161,7 +1177,7 @@ class Raft:
         elif entry.joint:
             learners += tuple(name for name in self.outgoing if name not in voters)
         if not voters:
-            return  # the last voter cannot leave: no entry could ever be committed again
+            return  # without a voter, no entry could ever be committed again
         if outgoing:
             coverage.JOINT_ENTERED.reached()
         elif self.outgoing:
@@ -1187,7 +1203,7 @@ class Raft:
     # -- work for the shell ----------------------------------------------------------------------
 
     def has_ready(self) -> bool:
-        """Is there anything for the shell to do?"""
+        """Whether there is any work for the shell."""
         log = self.log
         return bool(
             self._messages
@@ -1206,7 +1222,7 @@ class Raft:
         )
 
     def ready(self) -> Ready:
-        """Take all pending work.  Earlier Readys need not be persisted yet."""
+        """Take all pending work. Earlier Readys do not have to be persisted first."""
         if self._broadcast_entries or self._broadcast_commit:
             # Each peer needs an append, even an empty one, to learn the commit index.
             send_if_empty = self._broadcast_commit
@@ -1261,17 +1277,17 @@ class Raft:
         )
 
     def _needs_sync(self, *, entries: bool, vote: bool) -> bool:
-        """Must a write with these contents be synced?  Always, as other members rely on it.
+        """Whether a write must be synced. Always True here, because other members depend on it.
 
-        ``vote``: it contains a new term or vote.
+        ``vote`` is true if the write contains a new term or vote.
         """
         return True
 
     def persisted(self, number: int) -> None:
-        """All Readys up to ``number`` are durable.
+        """Record that all Readys up to ``number`` are durable.
 
-        Only now a leader counts itself as a replica of its entries, and a candidate counts its own
-        vote.
+        Only at this point does a leader count itself as a replica of its entries, or a candidate
+        count its own vote.
         """
         vote_writes = self._vote_writes
         while vote_writes and vote_writes[0][0] <= number:
@@ -1295,32 +1311,34 @@ class Raft:
     # -- snapshots and status --------------------------------------------------------------------
 
     def applied_meta(self) -> SnapshotMeta:
-        """Index, term and membership of a snapshot of the state machine that is taken now."""
+        """Return the index, term and membership for a snapshot of the current applied state."""
         log = self.log
         term = log.term(log.applied)
         return SnapshotMeta(log.applied, term, self.voters, self.learners, self.outgoing)
 
     def compact(self, index: int, snapshot: Snapshot) -> None:
-        """Drop entries up to ``index``; peers that need them get ``snapshot`` instead.
+        """Discard entries up to ``index``. Peers that need them receive ``snapshot`` instead.
 
-        ``index <= snapshot.meta.index <= applied_index``.  The entries between the two remain, so that
-        a peer that is a little behind does not need the snapshot.  Make the snapshot with
-        ``applied_meta``, and store it durably before the entries are removed from disk.
+        Requires ``index <= snapshot.meta.index <= applied_index``. The entries between the first
+        two are kept, so that a peer that is slightly behind does not need the snapshot. Create the
+        snapshot with ``applied_meta``, and store it durably before removing the entries from disk.
 
-        It may also replace a leader's snapshot that was applied, but is not durable yet: this drops no
-        entry, and nothing is acknowledged before the Ready with that snapshot is persisted.
+        The snapshot may also replace one from a leader that has been applied but is not yet
+        durable. No entry is discarded in that case, and nothing is acknowledged until the Ready
+        with the leader's snapshot is persisted.
         """
         log, meta = self.log, snapshot.meta
         persisted_index = max(log.stable, log.offset)
         if not index <= meta.index <= min(log.applied, persisted_index):
             raise ValueError(
-                f"raft {self.node}: compact({index}) with a snapshot at {meta.index}: need "
-                f"index <= snapshot <= applied ({log.applied}) and persisted ({persisted_index})"
+                f"raft {self.node}: cannot compact to {index} with a snapshot at "
+                f"{meta.index}: expected index <= snapshot <= applied ({log.applied}) and "
+                f"persisted ({persisted_index})"
             )
         if log.term(meta.index) != meta.term:
             raise ValueError(
-                f"raft {self.node}: snapshot at {meta.index} says term {meta.term}, the log "
-                f"{log.term(meta.index)}; use applied_meta()"
+                f"raft {self.node}: the snapshot at {meta.index} has term {meta.term}, but "
+                f"the log has term {log.term(meta.index)}; use applied_meta()"
             )
         self.snapshot = snapshot
         self.snapshot_wanted = False
@@ -1328,7 +1346,7 @@ class Raft:
 
     @property
     def commit(self) -> int:
-        """Largest index known to be committed."""
+        """The highest index known to be committed."""
         return self.log.commit
 
     @property
@@ -1347,16 +1365,16 @@ class Raft:
 
     @property
     def lease_until_ns(self) -> int:
-        """When the lease ends or has ended, by the node's monotonic clock; 0 if there is none."""
+        """When the lease ends or ended, by the node's monotonic clock, or 0 if there is none."""
         return self._lease_until_ns
 
     @property
     def is_caught_up_leader(self) -> bool:
-        """Does it lead, and has it applied everything that earlier leaders have committed?"""
+        """Whether this node is the leader and has applied all commits of earlier leaders."""
         return self.role is LEADER and self.log.applied >= self._noop_index
 
     def status(self) -> dict[str, Any]:
-        """The state of this member, for people; JSON-able."""
+        """Return this member's state as JSON-compatible data, for display."""
         log = self.log
         status: dict[str, Any] = {
             "node": self.node,

@@ -1,21 +1,21 @@
-"""Invariants of the members of every Raft group; see :mod:`splitbrain.env.coverage`.
+"""Invariants of every Raft group. See :mod:`splitbrain.env.coverage`.
 
-The owner of a core calls a :class:`Member` at the points where members rely on each other: when one
-sends a message, applies entries, is elected, or restarts from its disk.
+A core's shell calls a :class:`Member` wherever members depend on each other: when one sends a
+message, applies entries, is elected, or restarts from disk.
 
-Raft's safety rests on majorities that overlap.  So a comparison of all members shows a mistake long
-before it does harm:
+Raft's safety depends on overlapping majorities, so comparing all members exposes a bug long before
+it causes damage. These invariants are checked:
 
-- A voter's log is not newer than its candidate's.  A follower that acknowledges a leader's entries has
-  the same entries.  A member that applies an entry has a leader that has this entry, too.
-- A leader that is elected has received the votes of a majority, and one that commits an entry has
-  received the acknowledgements of a majority: in a joint configuration, of both halves.
-- Once a leader commits an entry, no member without it can be elected.  A leader commits entries of
-  earlier terms only together with a later one of its own term.
-- When a leader answers a request that only the current leader may answer, a majority has heard from
-  it since the request arrived.  When it reads on a lease, so many have heard from it since the lease
-  began that the others cannot elect another leader.
-- No log has two membership changes that are not committed.
+- A voter's log is not newer than its candidate's. A follower that acknowledges a leader's entries
+  has the same entries. If a member applies an entry, its leader also has that entry.
+- An elected leader has received votes from a majority, and a leader that commits an entry has
+  received acknowledgments from a majority. In a joint configuration, this applies to both halves.
+- Once a leader commits an entry, no member without that entry can be elected. A leader commits
+  entries from earlier terms only together with an entry from its own term.
+- When a leader serves a request that requires current leadership, a majority has heard from it
+  since the request arrived. When it serves a lease read, enough members have heard from it since
+  the lease began that the rest cannot elect another leader.
+- No log contains two uncommitted membership changes.
 """
 
 from __future__ import annotations
@@ -41,22 +41,24 @@ VOTE, VOTE_REPLY = MessageKind.VOTE, MessageKind.VOTE_REPLY
 APPEND_REPLY, HEARTBEAT_REPLY = MessageKind.APPEND_REPLY, MessageKind.HEARTBEAT_REPLY
 CONF = EntryKind.CONF
 PROMISES = frozenset({VOTE, VOTE_REPLY, APPEND_REPLY})
-"""The messages by which a member promises something that it must not forget."""
+"""The messages with which a member makes a promise that must survive a crash."""
 LEADER_MESSAGES = frozenset({MessageKind.APPEND, MessageKind.HEARTBEAT, MessageKind.SNAPSHOT})
-"""The messages by which a leader is heard."""
+"""The messages that count as contact with a leader."""
 NEVER = 0, -1
-"""Before the first request, and before any time."""
+"""A (request number, time) that precedes every real contact."""
 _PROMISES_PER_CHECK = 8
-"""After this many promises, check whether the member would still keep them after a power loss; less
-often if its log is long, because the whole log has to be read."""
+"""How many promises are sent between checks that they would survive a power loss.
+
+The check reads the whole log, so it runs less often when the log is long.
+"""
 
 
 class GroupInvariants:
-    """The invariants of all groups of one kind.
+    """The invariants shared by all groups of one kind.
 
     Args:
-        kind: a part of the anomalies' names: ``two-{kind}leaders``.
-        group: how sentences name a group, with a placeholder for each part of its key.
+        kind: the infix of the anomaly names, as in ``two-{kind}leaders``.
+        group: how messages refer to a group, with a placeholder for each part of its key.
     """
 
     def __init__(self, kind: str, group: str) -> None:
@@ -67,41 +69,44 @@ class GroupInvariants:
         )
         self.promise = Frontier(
             f"forgotten-{kind}promise",
-            f"{group}: member {{}} does not keep a term or entries that it has acknowledged",
+            f"{group}: member {{}} loses a term or entries that it has acknowledged",
         )
         self.applied = Frontier(
             f"lost-{kind}entries",
-            f"{group}: member {{}} does not keep entries that it has applied",
+            f"{group}: member {{}} loses entries that it has applied",
         )
         self.lease = Privilege(
-            f"two-{kind}leases", f"{group}: the leader of term {{}} is elected during a lease"
+            f"two-{kind}leases",
+            f"{group}: the leader of term {{}} is elected while an earlier leader holds a lease",
         )
         self.committed = Succession(
             f"incomplete-{kind}leader",
-            f"{group}: the leader of term {{}} lacks committed entries",
+            f"{group}: the leader of term {{}} is missing committed entries",
         )
         self.unsafe_commit = Condition(
             f"unsafe-{kind}commit",
-            f"{group}: the leader of term {{}} commits an entry without which another member can "
-            "still be elected",
+            f"{group}: the leader of term {{}} commits an entry while a member without that "
+            "entry can still be elected",
         )
         self.unconfirmed_leader = Condition(
             f"unconfirmed-{kind}leader",
-            f"{group}: the leader of term {{}} answers a request without having heard from a "
-            "majority since",
+            f"{group}: the leader of term {{}} serves a request without confirming its "
+            "leadership with a majority",
         )
         self.unsafe_lease = Condition(
             f"unsafe-{kind}lease",
-            f"{group}: the leader of term {{}} reads on a lease while others may elect another",
+            f"{group}: the leader of term {{}} serves a lease read while another leader "
+            "could be elected",
         )
         self.old_term_commit = Condition(
             f"old-{kind}term-commit",
-            f"{group}: the leader of term {{}} commits an entry of an earlier term by itself",
+            f"{group}: the leader of term {{}} commits an entry from an earlier term without "
+            "committing one from its own",
         )
         self.overlapping_changes = Condition(
             f"overlapping-{kind}changes",
-            f"{group}: the leader of term {{}} changes the members before the last change is "
-            "committed",
+            f"{group}: the leader of term {{}} proposes a membership change before the "
+            "previous one is committed",
         )
         self.uncommitted_entries = Condition(
             f"uncommitted-{kind}entries",
@@ -109,7 +114,8 @@ class GroupInvariants:
         )
         self.different_disk = Condition(
             f"different-{kind}disk",
-            f"{group}: the disk of member {{}} holds another log in term {{}} than the member has",
+            f"{group}: the on-disk log of member {{}} differs from its in-memory log in term "
+            "{}",
         )
         self.unelected_leader = Condition(
             f"unelected-{kind}leader",
@@ -117,16 +123,18 @@ class GroupInvariants:
         )
         self.unstored_commit = Condition(
             f"unstored-{kind}commit",
-            f"{group}: the leader of term {{}} commits an entry that no majority has stored",
+            f"{group}: the leader of term {{}} commits an entry that is not durable on a "
+            "majority",
         )
         self.unacknowledged_entries = Condition(
             f"unacknowledged-{kind}entries",
-            f"{group}: the leader of term {{}} counts on entries that another member has not "
-            "acknowledged",
+            f"{group}: the leader of term {{}} counts entries as replicated that a member "
+            "has not acknowledged",
         )
         self.early_vote = Condition(
             f"early-{kind}vote",
-            f"{group}: member {{}} votes in term {{}} during the lease of a leader that relies on it",
+            f"{group}: member {{}} votes in term {{}} while a leader's lease depends on it "
+            "not voting",
         )
         self.vote_for_old_log = Condition(
             f"vote-for-old-{kind}log",
@@ -134,14 +142,15 @@ class GroupInvariants:
         )
         self.false_acknowledgement = Condition(
             f"false-{kind}acknowledgement",
-            f"{group}: member {{}} acknowledges entries in term {{}} that are not the leader's",
+            f"{group}: member {{}} acknowledges entries in term {{}} that differ from the "
+            "leader's",
         )
 
 
 def _term(log: RaftLog, index: int) -> int:
-    """The term of an entry, or UNKNOWN.
+    """Return the term of an entry, or UNKNOWN.
 
-    Like ``_last_position`` it does not use the log's own methods: a seeded bug may have changed them.
+    Like ``_last_position``, this avoids the log's own methods, which a seeded bug may override.
     """
     if index <= log.offset:
         return log.offset_term if index == log.offset else UNKNOWN
@@ -150,15 +159,15 @@ def _term(log: RaftLog, index: int) -> int:
 
 
 def _last_position(log: RaftLog) -> tuple[int, int]:
-    """Term and index of the last entry."""
+    """Return the term and index of the last entry."""
     return _term(log, log.offset + len(log.entries)), log.offset + len(log.entries)
 
 
 class _Roster:
-    """The members of one group that run or have run, by node.
+    """The current and past members of one group, by node.
 
     Attributes:
-        request_count: how many requests have arrived that only a confirmed leader may answer.
+        request_count: the number of requests so far that require a confirmed leader.
         term: the latest term that has a leader.
     """
 
@@ -170,10 +179,11 @@ class _Roster:
 
 
 class Member:
-    """One member of a group, through all its restarts.
+    """Tracks one member of a group across all its restarts.
 
     Args:
-        after_power_loss: what a power loss now would leave of the member's log; None if unknown.
+        after_power_loss: returns the state that would survive a power loss now, or None if that is
+            unknown.
     """
 
     __slots__ = (
@@ -212,30 +222,36 @@ class Member:
         self._promises_until_check = _PROMISES_PER_CHECK
         self._roster: _Roster | None = None
         self._contacts: dict[str, tuple[int, int]] = {}
-        """As a leader: when each node last accepted a message of its term: the number of the latest
-        request by then, and the time by this member's clock."""
+        """Leader only: when each node last accepted a message of this term, as (latest request
+        number, time on this member's clock).
+        """
         self._confirmed_requests: dict[str, int] = {}
-        """As a leader: the latest request for which each node has confirmed it."""
+        """Leader only: the latest request for which each node has confirmed the leadership."""
         self._acknowledged_indexes: dict[tuple[str, Hashable], int] = {}
-        """As a leader: the last index that each member has acknowledged, by node and member."""
+        """Leader only: the last index that each (node, member) has acknowledged."""
         self._votes: set[str] = set()
-        """As a candidate: the nodes whose votes have reached it."""
+        """Candidate only: the nodes whose votes have arrived."""
         self._positions_when_asked: dict[tuple[str, int], tuple[int, int]] = {}
-        """As a voter: its last entry when it was asked, by candidate and term; of several, the oldest.
-        While its vote is being stored, it may get entries from another candidate that has won."""
+        """Voter only: its last entry when it received each (candidate, term) request.
+
+        The oldest position is kept if there were several requests. While its vote is being
+        persisted, the voter may receive entries from another candidate that has won.
+        """
         self._checked_commit = 0
-        """As a leader: the commit index up to which entries were checked, or were known from others.
-        They are not checked again: the voters may have changed, and a majority of the new ones may lack
-        such an entry for a while."""
+        """Leader only: the commit index up to which entries were checked or learned from others.
+
+        These entries are not checked again, because the voters may have changed, and a majority of
+        the new voters may not have them yet.
+        """
         self._leader_term = 0
-        """The last term in which it was elected."""
+        """The last term in which this member was elected."""
         self._open_requests: dict[int, tuple[tuple[str, ...], tuple[str, ...]]] = {}
-        """The voters (of both halves) when each open request arrived, by its number."""
+        """The voters of both halves when each pending request arrived, by request number."""
         self._transfer_term = 0
-        """As a leader: the last term in which it told another member to campaign."""
+        """Leader only: the last term in which it sent TIMEOUT_NOW."""
 
     def on_restart(self, restored: RestoredState) -> None:
-        """It starts with what its disk holds."""
+        """Check the state that the member restores from disk."""
         visits = watched()
         if visits is None or visits.node in visits.damaged:
             return
@@ -249,10 +265,10 @@ class Member:
     def on_join(
         self, core: Raft, member_on: Callable[[str], Hashable], now_ns: Callable[[], int]
     ) -> None:
-        """It takes part in the group with this core.
+        """Record that the member joins the group with this core.
 
         Args:
-            member_on: which member it believes to be on a node.
+            member_on: returns the member that this one believes to be on a node.
             now_ns: the node's monotonic clock.
         """
         visits = watched()
@@ -265,7 +281,7 @@ class Member:
             self._check_leases(core.term + 1, self._roster)
 
     def _other_members(self) -> Iterator[Member]:
-        """The other members, except those whose files a fault has damaged."""
+        """Yield the other members, except those whose files were damaged by a fault."""
         visits = watched()
         if visits is not None and self._roster is not None:
             for node, member in self._roster.members.items():
@@ -275,7 +291,7 @@ class Member:
     # -- promises --------------------------------------------------------------------------------
 
     def on_send(self, message: Message) -> None:
-        """A message is sent; if it is a promise, others rely on it even after a power loss."""
+        """Record an outgoing message. If it is a promise, it must survive a power loss."""
         kind = message.kind
         if kind is MessageKind.TIMEOUT_NOW:
             # The receiver overrides all promises to this leader.
@@ -285,14 +301,14 @@ class Member:
         if kind is VOTE:
             self._votes.clear()
         if kind is APPEND_REPLY and not message.log_index:
-            return  # it only tells a deposed leader the new term
+            return  # this reply only informs a deposed leader of the new term
         self._record_promise(message)
         if kind is not VOTE and self._roster is not None:
             self._compare_logs(message, self._roster)
         self._promises_until_check -= 1
 
     def on_persisted(self) -> None:
-        """A write is durable now, and all promises that waited for it were sent."""
+        """Called when a write is durable, and all promises that waited for it have been sent."""
         if self._roster is not None:
             self._check_commit()
         if self._promises_until_check > 0:
@@ -338,7 +354,7 @@ class Member:
                     self._invariants.false_acknowledgement.unless(
                         is_same, (*self._member_key, term), message.to
                     )
-        elif role in (Role.CANDIDATE, Role.LEADER):  # its log has at most grown since
+        elif role in (Role.CANDIDATE, Role.LEADER):  # its log can only have grown since
             position = self._positions_when_asked.get(
                 (message.to, term), _last_position(own_log)
             )
@@ -349,14 +365,14 @@ class Member:
             self._check_leases(term, roster)
 
     def _check_leases(self, term: int, roster: _Roster) -> None:
-        """It may vote in this term, so no leader of an earlier term may rely on it."""
+        """Check that no earlier leader's lease depends on this member, which can now vote."""
         for leader in roster.members.values():
             if leader._core.term < term and leader._relies_on(self._core.node):
                 node = leader._core.node
                 self._invariants.early_vote.unless(False, (*self._member_key, term), node)
 
     def _relies_on(self, node: str) -> bool:
-        """Does this leader hold a lease that relies on the node's acknowledgement?"""
+        """Whether this leader holds a lease that depends on the node's acknowledgment."""
         core = self._core
         if core.role is not Role.LEADER or self._transfer_term == core.term:
             return False
@@ -367,7 +383,10 @@ class Member:
     def on_elected(
         self, term: int, node: str, last_index: int, lease: Callable[[], bool]
     ) -> None:
-        """It was elected with a log up to ``last_index``; ``lease``: does it hold a lease now?"""
+        """Check an election won with a log up to ``last_index``.
+
+        ``lease`` returns whether this leader currently holds a lease.
+        """
         self._invariants.leader.state((*self._group_key, term), node)
         self._invariants.committed.take_over(self._group_key, term, last_index)
         if self._roster is None:
@@ -379,7 +398,7 @@ class Member:
         )
         self._acknowledged_indexes.clear()
         self._confirmed_requests.clear()
-        # A lease that it gets in a later term does not belong to this leadership.
+        # A lease that the member acquires in a later term does not belong to this leadership.
         self._invariants.lease.take_over(
             self._group_key, term, lambda: self._core.term == term and lease()
         )
@@ -388,16 +407,16 @@ class Member:
 
     @property
     def is_deposed(self) -> bool:
-        """Is there a leader of a later term?  Then nothing that it still proposes is committed."""
+        """Whether a later term has a leader, so that this member's proposals cannot commit."""
         return self._roster is not None and self._core.term < self._roster.term
 
     def on_commit_learned(self) -> None:
-        """It has learned from another group's log what is committed."""
+        """Record that the member has learned its commit index from another group's log."""
         if self._roster is not None:
             self._checked_commit = self._core.log.commit
 
     def _majority_agrees(self, agrees: Callable[[str], bool]) -> bool:
-        """Do more than half of the voters agree, in a joint configuration of each half?"""
+        """Whether a majority of the voters agree (of each half, in a joint configuration)."""
         for half in self._core.voters, self._core.outgoing:
             if half and sum(map(agrees, half)) <= len(half) // 2:
                 return False
@@ -406,11 +425,11 @@ class Member:
     # -- committed entries -----------------------------------------------------------------------
 
     def on_snapshot_installed(self, index: int) -> None:
-        """A leader's snapshot up to ``index`` replaces its state."""
+        """Check a leader's snapshot up to ``index`` that replaces the member's state."""
         self._invariants.applied.rely(self._member_key, index)
 
     def on_apply(self, term: int, index: int) -> None:
-        """It applies entries up to ``index``; in ``term`` it learned that they are committed."""
+        """Check the entries applied up to ``index``, whose commit the member learned in ``term``."""
         self._invariants.committed.reach(self._group_key, term, index)
         self._invariants.applied.reach(self._member_key, index)
         if self._roster is None:
@@ -436,9 +455,9 @@ class Member:
                 )
 
     def _check_commit(self) -> None:
-        """If it leads and has committed more entries, its current voters must have them.
+        """If this member is the leader, check that its voters have the newly committed entries.
 
-        To be called before it applies anything, because that may change the voters.
+        Must be called before anything is applied, because that may change the voters.
         """
         core, log = self._core, self._core.log
         if log.commit <= self._checked_commit or not self._leads_in(self._leader_term):
@@ -466,7 +485,7 @@ class Member:
         return self._acknowledged_indexes.get((node, self._member_on(node)), 0) >= index
 
     def _is_stored_on(self, node: str, index: int) -> bool:
-        """Is this entry on the member's disk?  True also if that is unknown: damaged, or replaced."""
+        """Whether the entry is on the member's disk. Also True if it was damaged or replaced."""
         visits, roster = watched(), self._roster
         if visits is None or roster is None or node in visits.damaged:
             return True
@@ -484,13 +503,13 @@ class Member:
         return self._core.role is Role.LEADER and self._core.term == term
 
     def _may_win_without(self, index: int, term: int) -> bool:
-        """Does it lack this entry, and would a majority still vote for it?"""
+        """Whether this member is missing the entry, but could still win an election."""
         core, log = self._core, self._core.log
         if index <= log.offset or _term(log, index) == term or core.node not in core.electors:
             return False
         unapplied = log.entries[log.applied - log.offset : log.commit - log.offset]
         if any(entry.kind is CONF for entry in unapplied):
-            return False  # it does not campaign before it has applied them
+            return False  # it cannot campaign until it has applied them
         own_last = _last_position(log)
         members = {other._core.node: other for other in self._other_members()}
 
@@ -505,7 +524,7 @@ class Member:
         return self._majority_agrees(lambda node: node == core.node or would_vote(node))
 
     def on_conf_proposed(self) -> None:
-        """As the leader, it has appended a membership change."""
+        """Check a membership change that this leader has appended."""
         if self._roster is None:
             return
         log = self._core.log
@@ -516,10 +535,10 @@ class Member:
             len(changes) <= 1, (*self._group_key, self._core.term)
         )
 
-    # -- confirmation of the leadership ----------------------------------------------------------
+    # -- confirming leadership -------------------------------------------------------------------
 
     def on_receive(self, message: Message) -> None:
-        """Its core has processed this message."""
+        """Record a message that the member's core has processed."""
         roster, sender, term = self._roster, message.sender, message.term
         if roster is None or term != self._core.term:
             return
@@ -547,7 +566,7 @@ class Member:
             self._confirmed_requests[sender] = self._contacts.get(sender, NEVER)[0]
 
     def on_request(self) -> int:
-        """A request has arrived that only the current leader may answer; returns its number."""
+        """Record a request that requires a confirmed leader, and return its number."""
         roster = self._roster
         if roster is None:
             return 0
@@ -556,7 +575,7 @@ class Member:
         return roster.request_count
 
     def on_answer(self, request_number: int) -> None:
-        """It answers the request, as it considers itself the current leader."""
+        """Check that a majority has confirmed this leader since the request arrived."""
         voters_then = self._open_requests.pop(request_number, None)
         if voters_then is None:
             return
@@ -571,7 +590,7 @@ class Member:
         self._invariants.unconfirmed_leader.unless(is_confirmed, (*self._group_key, core.term))
 
     def on_lease_read(self, until_ns: int) -> None:
-        """It answers a read on its lease, which ends at ``until_ns`` by its own clock."""
+        """Check a read under a lease that ends at ``until_ns`` on this member's clock."""
         if self._roster is None:
             return
         core, contacts = self._core, self._contacts

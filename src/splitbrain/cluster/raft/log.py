@@ -1,21 +1,23 @@
-"""The replicated log as one node holds it in memory, and how much of it is safe.
+"""One node's in-memory copy of the replicated log, and the indexes that track its progress.
 
-Indexes run from 1.  ``offset`` is the last index that was compacted away (0: none)::
+Indexes start at 1. ``offset`` is the last index that has been compacted, or 0::
 
     offset      applied   applying     commit     stable          last
       |  entries ...|         |           |          |              |
       v             v         v           v          v              v
      [4] 5  6  7    8    9   10   11  12  13   14   15   16  17    18
 
-``applied``: reported by the shell.  ``applying``: handed out to be applied.  ``commit``: known to be on
-a majority.  ``stable``: the prefix of *this* log that is durable here.  ``writing`` (not drawn): handed
-out to be written.
+- ``applied``: the shell has reported these entries as applied.
+- ``applying``: they have been passed to the shell to be applied.
+- ``commit``: they are known to be committed.
+- ``stable``: this prefix of the *current* log is durable on this node.
+- ``writing`` (not shown): they have been passed to the shell to be written.
 
-A write may become durable after a part of it was truncated.  So each write in flight is recorded as
-(number, last index), and *clipped* when the log is truncated below that index.  A late ``persisted``
-therefore never covers an index whose entry has been replaced since, not even if a third leader restores
-the same entry.  (That entry is written again.  Until this later write is durable, a crash may leave the
-log of the second leader.)
+A write may become durable after part of it has been truncated. Each write in flight is therefore
+recorded as (number, last index), and is *clipped* when the log is truncated below that index. As a
+result, a late ``persisted`` call never covers an index whose entry has since been replaced. This
+holds even if a third leader restores the original entry: that entry is written again, and until the
+new write is durable, a crash may leave the second leader's log on disk.
 """
 
 from __future__ import annotations
@@ -26,11 +28,11 @@ from collections.abc import Sequence
 from splitbrain.cluster.raft.types import Entry, RaftPanic, SnapshotMeta
 
 UNKNOWN = -1
-"""Term of an index that is compacted or beyond the end."""
+"""The term reported for an index that is compacted or beyond the end of the log."""
 
 
 class RaftLog:
-    """The entries, and the indexes above.  It sends nothing and decides nothing."""
+    """The log entries and their progress indexes. This class contains no protocol logic."""
 
     __slots__ = (
         "_assertions_off",
@@ -60,11 +62,12 @@ class RaftLog:
         for expected_index, entry in enumerate(self.entries, meta.index + 1):
             if entry.index != expected_index:
                 raise ValueError(
-                    f"stored log has entry {entry.index} in the place of {expected_index}"
+                    f"the stored log has entry {entry.index} where {expected_index} was "
+                    "expected"
                 )
 
     def term(self, index: int) -> int:
-        """Term of the entry at ``index``, or UNKNOWN."""
+        """Return the term of the entry at ``index``, or UNKNOWN."""
         offset = self.offset
         if index > offset:
             return self.entries[index - offset - 1].term if index <= self.last else UNKNOWN
@@ -84,11 +87,11 @@ class RaftLog:
         self.last += len(entries)
 
     def truncate(self, first: int) -> None:
-        """Remove ``first`` and all later entries, because a leader's log has another entry there."""
+        """Remove ``first`` and all later entries, because they conflict with the leader's log."""
         self._check(
             first > self.commit,
             "conflict-below-commit",
-            f"entry {first} is to be replaced, but {self.commit} is committed",
+            f"cannot replace entry {first}: the log is committed up to {self.commit}",
         )
         del self.entries[first - self.offset - 1 :]
         self.last = first - 1
@@ -99,10 +102,11 @@ class RaftLog:
     def check_committed(
         self, prev_index: int, prev_term: int, entries: Sequence[Entry]
     ) -> None:
-        """Check that a leader's log does not differ from the committed part of this one.
+        """Check that a leader's log matches the committed part of this one.
 
-        ``truncate`` alone would not notice that: an append that begins below ``commit`` is only
-        acknowledged, and one that begins at or above it does not contain earlier entries.
+        ``truncate`` alone would not detect a mismatch. An append that starts below ``commit`` is
+        simply acknowledged, and one that starts at or above it does not contain the earlier
+        entries.
         """
         positions = [(prev_index, prev_term), *((entry.index, entry.term) for entry in entries)]
         for index, leader_term in positions:
@@ -111,11 +115,12 @@ class RaftLog:
                 self._check(
                     False,
                     "conflict-below-commit",
-                    f"{index} is committed with term {own_term}, a leader has term {leader_term} there",
+                    f"entry {index} is committed with term {own_term}, but the leader's has "
+                    f"term {leader_term}",
                 )
 
     def slice(self, first: int, max_entries: int, max_bytes: int) -> tuple[Entry, ...]:
-        """Entries from ``first`` on, within both limits, but at least one."""
+        """Return entries from ``first`` on, within both limits but always at least one."""
         start = first - self.offset - 1
         entries = self.entries[start : start + max_entries]
         size = 0
@@ -126,10 +131,11 @@ class RaftLog:
         return tuple(entries)
 
     def find_conflict_by_term(self, index: int, term: int) -> tuple[int, int]:
-        """The largest index up to ``index`` whose term is at most ``term``, and its term.
+        """Return the highest index up to ``index`` whose term is at most ``term``, and its term.
 
-        Both sides use it to skip a whole term of a diverged log in one exchange: the logs cannot agree
-        at an index with a larger term, because terms never decrease along a log.
+        Leader and follower both use this to skip a whole term of a divergent log in one round trip.
+        The logs cannot match at an index with a higher term, because terms never decrease along a
+        log.
         """
         index = min(index, self.last)
         while index > self.offset and self.entries[index - self.offset - 1].term > term:
@@ -137,19 +143,20 @@ class RaftLog:
         return index, max(self.term(index), 0)
 
     def commit_to(self, index: int) -> None:
-        """Raise ``commit``; it never decreases."""
+        """Advance ``commit``, which never decreases."""
         if index > self.commit:
             if index > self.last:
                 self._check(
                     False,
                     "commit-beyond-last",
-                    f"{index} is committed, but the log ends at {self.last}: entries were lost",
+                    f"entry {index} is committed, but the log ends at {self.last}: entries "
+                    "were lost",
                 )
                 index = max(self.commit, self.last)
             self.commit = index
 
     def take_unwritten(self, number: int) -> tuple[Entry, ...]:
-        """Hand out the entries that are to be written; the write is recorded under ``number``."""
+        """Return the entries that must be written, and record the write under ``number``."""
         start = self.writing
         if start == self.last:
             return ()
@@ -158,7 +165,7 @@ class RaftLog:
         return tuple(self.entries[start - self.offset :])
 
     def take_committed(self, limit: int) -> tuple[Entry, ...]:
-        """Hand out the next entries to apply, which are committed and durable here."""
+        """Return the next entries to apply, which are both committed and locally durable."""
         start = self.applying
         end = min(self.commit, self.stable, start + limit)
         if end <= start:
@@ -166,13 +173,13 @@ class RaftLog:
         self._check(
             start >= self.offset,
             "applied-not-consecutive",
-            f"{start + 1} is next to apply, but the log begins after {self.offset}",
+            f"the next entry to apply is {start + 1}, but the log starts after {self.offset}",
         )
         self.applying = end
         return tuple(self.entries[start - self.offset : end - self.offset])
 
     def persisted(self, number: int) -> bool:
-        """All writes up to ``number`` are durable; True if ``stable`` moved."""
+        """Record that all writes up to ``number`` are durable. Return whether ``stable`` advanced."""
         writes = self._writes
         old_stable = self.stable
         while writes and writes[0][0] <= number:
@@ -182,19 +189,19 @@ class RaftLog:
         return self.stable > old_stable
 
     def note_applied(self, index: int) -> None:
-        """The shell has applied everything up to ``index``."""
+        """Record that the shell has applied everything up to ``index``."""
         self._check(
             self.applied <= index <= self.applying,
             "applied-not-consecutive",
-            f"{index} is applied after {self.applied}, {self.applying} was handed out",
+            f"invalid applied index {index}: expected {self.applied} to {self.applying}",
         )
         self.applied = index
 
     def restore(self, meta: SnapshotMeta, number: int) -> None:
-        """Replace the whole log by a snapshot, which Ready ``number`` writes.
+        """Replace the whole log with a snapshot, which Ready ``number`` will write.
 
-        The snapshot contains only the committed prefix of the old log, so later entries no longer count
-        as durable.
+        The snapshot contains only the committed prefix of the old log, so later entries no longer
+        count as durable.
         """
         self._clip(min(self.commit, meta.index))
         self.entries = []
@@ -211,7 +218,7 @@ class RaftLog:
             self.offset = index
 
     def _clip(self, last: int) -> None:
-        """Completed writes, and those in flight, no longer cover indexes after ``last``."""
+        """Stop counting indexes after ``last`` as covered by completed or in-flight writes."""
         if self.stable > last:
             self.stable = last
         for write in self._writes:

@@ -1,12 +1,13 @@
-"""What a leader knows of one peer's log, and how fast it may send.
+"""A leader's view of one peer's log, and flow control for that peer.
 
-Three states, as in etcd's Raft:
+As in etcd's Raft, there are three states:
 
-- PROBE: it is unknown up to where the logs agree.  One append is in flight; the next one waits for its
-  reply or for a heartbeat's.
-- REPLICATE: the last append was accepted.  Appends are sent without waiting, up to a window;
-  ``next`` is ahead of ``match``.
-- SNAPSHOT: the peer needs entries that are compacted; nothing is sent until it has the snapshot.
+- PROBE: the leader has not yet found where the logs match. Only one append is in flight, and the
+  next waits for its reply or for a heartbeat reply.
+- REPLICATE: the last append was accepted. Appends are pipelined up to a window, so ``next`` runs
+  ahead of ``match``.
+- SNAPSHOT: the peer needs entries that have been compacted. Nothing is sent until it has installed
+  the snapshot.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from collections import deque
 
 
 class Flow(enum.Enum):
-    """How entries flow to a peer."""
+    """A peer's flow control state."""
 
     PROBE = "probe"
     REPLICATE = "replicate"
@@ -24,20 +25,20 @@ class Flow(enum.Enum):
 
 
 class Progress:
-    """The progress of one peer, as its leader knows it.
+    """The leader's record of one peer's replication progress.
 
     Attributes:
-        match: last index known to be durable there.
-        next: first index to send.
-        active: it has replied since the last check of the quorum.
-        paused: in PROBE, an append is in flight; in REPLICATE, the window is full.
+        match: the last index known to be durable on the peer.
+        next: the next index to send.
+        active: whether the peer has replied since the last quorum check.
+        paused: whether an append is in flight (in PROBE) or the window is full (in REPLICATE).
         inflight: the last index of each append in flight.
-        pending_snapshot: index of the snapshot that it is receiving.
-        snapshot_periods: checks of the quorum since that was sent.
-        acked_round: the latest heartbeat round to which it has replied.
-        quick_round: the latest to which it has replied before a majority had.
-        heartbeat_awaited: it has not replied since the last heartbeat to all.
-        commit_sent: the commit index in the last append to it.
+        pending_snapshot: the index of the snapshot that the peer is receiving.
+        snapshot_periods: the number of quorum checks since that snapshot was sent.
+        acked_round: the latest heartbeat round that the peer has replied to.
+        quick_round: the latest round that it replied to before a majority had.
+        heartbeat_awaited: whether its reply to the last broadcast heartbeat is outstanding.
+        commit_sent: the commit index in the last append sent to the peer.
     """
 
     __slots__ = (
@@ -75,7 +76,7 @@ class Progress:
         self.inflight.clear()
 
     def probe(self) -> None:
-        """Look for the index up to which the logs agree, starting after ``match`` (or the snapshot)."""
+        """Start probing for where the logs match, beginning after ``match`` or the snapshot."""
         match = max(self.match, self.pending_snapshot)
         self._become(Flow.PROBE)
         self.next = match + 1
@@ -90,7 +91,7 @@ class Progress:
         self.next = index + 1
 
     def note_sent(self, count: int, window: int) -> None:
-        """An append with ``count`` entries has been sent."""
+        """Record that an append with ``count`` entries has been sent."""
         if self.flow is Flow.REPLICATE:
             if count:
                 self.next += count
@@ -100,7 +101,7 @@ class Progress:
             self.paused = True
 
     def update_match(self, index: int) -> bool:
-        """The peer has acknowledged everything up to ``index``; True if ``match`` has grown."""
+        """Record an acknowledgment up to ``index``. Return whether ``match`` advanced."""
         if index >= self.next:
             self.next = index + 1
         if index <= self.match:
@@ -110,16 +111,16 @@ class Progress:
         return True
 
     def free_inflight(self, index: int) -> None:
-        """Appends up to ``index`` are no longer in flight."""
+        """Remove the appends up to ``index`` from the in-flight window."""
         inflight = self.inflight
         while inflight and inflight[0] <= index:
             inflight.popleft()
 
     def back_off(self, index: int, hint: int) -> bool:
-        """An append after ``index`` was refused: move ``next`` back; False if the refusal is stale.
+        """Move ``next`` back after a rejected append at ``index``. Return False if that is stale.
 
-        In REPLICATE a refusal at or below ``match`` is stale, because ``match`` is durable there.  In
-        PROBE only the one append in flight can be refused.
+        In REPLICATE, a rejection at or below ``match`` is stale, because the peer has persisted the
+        log up to ``match``. In PROBE, only the one append in flight can be rejected.
         """
         if self.flow is Flow.REPLICATE:
             if index <= self.match:

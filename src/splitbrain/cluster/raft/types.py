@@ -1,9 +1,10 @@
-"""The input and output of the Raft core.
+"""The input and output types of the Raft core.
 
-All types are frozen structs.  ``Entry``, ``Message`` and their parts are ``array_like``: as MessagePack
-they are arrays, not maps.  A node is identified by its name, a string; ``""`` means "no node".
+All types are frozen structs. ``Entry``, ``Message`` and their parts are ``array_like``, so
+MessagePack encodes them as arrays instead of maps. A node is identified by its name, and ``""``
+means "no node".
 
-:mod:`.core` describes how they are used, above all :class:`Ready`.
+:mod:`.core` describes how these types are used, in particular :class:`Ready`.
 """
 
 from __future__ import annotations
@@ -14,9 +15,9 @@ import msgspec
 
 
 class RaftPanic(Exception):
-    """A state that a correct cluster never reaches; the node must stop at once.
+    """Raised in a state that a correct cluster never reaches. The node must stop immediately.
 
-    ``reason`` is one of :data:`ASSERTIONS`; ``detail`` describes what was found.
+    ``reason`` is one of :data:`ASSERTIONS`, and ``detail`` describes the state.
     """
 
     def __init__(self, reason: str, detail: str) -> None:
@@ -28,15 +29,15 @@ class RaftPanic(Exception):
 ASSERTIONS = frozenset(
     {"commit-beyond-last", "conflict-below-commit", "applied-not-consecutive"}
 )
-"""The assertions that ``RaftConfig.assertions_off`` may name.
+"""The assertions that ``RaftConfig.assertions_off`` can disable.
 
-They stop a node before clients notice anything, and so hide the effect of many seeded bugs on the
-history.  A run that is to show this effect turns them off.
+They stop a node before clients are affected, which keeps many seeded bugs out of the history.
+Disable them to see a bug's effect on clients.
 """
 
 
 class Role(enum.StrEnum):
-    """The role of a node, as it knows."""
+    """A node's role, from its own point of view."""
 
     FOLLOWER = "follower"
     PRE_CANDIDATE = "pre_candidate"
@@ -45,17 +46,17 @@ class Role(enum.StrEnum):
 
 
 class EntryKind(enum.IntEnum):
-    """What an entry contains."""
+    """The kind of a log entry."""
 
     NORMAL = 0
     EMPTY = 1
-    """Appended by a new leader, so that an entry of its own term can commit."""
+    """The no-op that a new leader appends, so that an entry of its own term can commit."""
     CONF = 2
     """A :class:`ConfEntry`, which takes effect when it is applied."""
 
 
 class MessageKind(enum.IntEnum):
-    """What a message requests or replies to; a reply's kind is that of its request plus one."""
+    """The kind of a message. A reply's value is that of its request plus one."""
 
     PRE_VOTE = 0
     PRE_VOTE_REPLY = 1
@@ -68,7 +69,7 @@ class MessageKind(enum.IntEnum):
     SNAPSHOT = 8
     """The reply is an APPEND_REPLY."""
     TIMEOUT_NOW = 9
-    """Leader transfer: campaign at once, without a pre-vote.  It has no reply."""
+    """Makes the target of a leader transfer campaign without a pre-vote. It has no reply."""
 
 
 class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -81,9 +82,9 @@ class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class HardState(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """What must survive a restart.
+    """The state that must survive a restart.
 
-    ``commit`` may lag, which only costs time, except on a leader that commits a membership change.
+    A lagging ``commit`` only costs time, except on a leader that commits a membership change.
     """
 
     term: int = 0
@@ -99,38 +100,39 @@ class SnapshotMeta(msgspec.Struct, frozen=True, array_like=True):
     voters: tuple[str, ...] = ()
     learners: tuple[str, ...] = ()
     outgoing: tuple[str, ...] = ()
-    """Voters of the old half of a joint configuration; empty outside of one."""
+    """The voters in the old half of a joint configuration. Empty in other configurations."""
 
     @property
     def members(self) -> tuple[str, ...]:
-        """All members; some may occur twice."""
+        """All members, possibly with duplicates."""
         return self.voters + self.learners + self.outgoing
 
 
 class Snapshot(msgspec.Struct, frozen=True, array_like=True):
-    """The state machine after ``meta.index``, in the shell's own encoding; index 0: no snapshot."""
+    """The state machine as of ``meta.index``, in the shell's encoding. Index 0 means no snapshot."""
 
     meta: SnapshotMeta = SnapshotMeta()
     data: bytes = b""
 
 
 class Message(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """One message between cores; which fields are used depends on the kind.
+    """A message between two cores. The fields that are used depend on the kind.
 
     Attributes:
-        term: the sender's term; for PRE_VOTE and its grant the term of the election that would follow.
-        log_index: VOTE, PRE_VOTE: the candidate's last index.  APPEND: the index before the entries.
-            APPEND_REPLY: the acknowledged index, or the refused one.  HEARTBEAT and its reply: the
-            number of the heartbeat round.
-        log_term: term of ``log_index`` for VOTE, PRE_VOTE, APPEND.
-        commit: APPEND, HEARTBEAT: the commit index for the receiver.
-        entries: APPEND.
-        reject: the reply is a refusal.
-        hint_index: refused APPEND: the largest index at which the logs may agree ...
-        hint_term: ... and its term.
-        snapshot: SNAPSHOT.
-        transfer: VOTE after a TIMEOUT_NOW: the leader itself has requested the election.
-        context: for the shell; the core neither sets nor reads it.
+        term: the sender's term. In a PRE_VOTE and its grant, the term of the election that would
+            follow.
+        log_index: in VOTE and PRE_VOTE, the candidate's last index. In APPEND, the index before the
+            entries. In APPEND_REPLY, the acknowledged or rejected index. In HEARTBEAT and its
+            reply, the round number.
+        log_term: the term at ``log_index``, in VOTE, PRE_VOTE and APPEND.
+        commit: the commit index for the receiver, in APPEND and HEARTBEAT.
+        entries: the entries of an APPEND.
+        reject: whether a reply is a rejection.
+        hint_index: in the rejection of an APPEND, the highest index at which the logs may match.
+        hint_term: the term at ``hint_index``.
+        snapshot: the snapshot of a SNAPSHOT message.
+        transfer: in a VOTE, whether the leader requested the election with TIMEOUT_NOW.
+        context: opaque data for the shell. The core neither sets nor reads it.
     """
 
     kind: MessageKind
@@ -164,23 +166,28 @@ class ReadState(msgspec.Struct, frozen=True, gc=False):
 
 
 class Ready(msgspec.Struct, frozen=True, gc=False):
-    """Work for the shell; :mod:`.core` describes the order in which it is done.
+    """A batch of work for the shell. :mod:`.core` describes the order in which to process it.
 
     Attributes:
-        number: 1, 2, 3 ...; the argument of ``persisted``.
-        soft_state: leader and role, if either has changed.
-        hard_state: if any part has changed; must be durable BEFORE ``after_persist`` is sent.
-        entries: to append.  They may overwrite others: first remove all stored entries from
-            ``entries[0].index`` on.  Must be durable BEFORE ``after_persist`` is sent.
-        snapshot: to install BEFORE ``entries``: it replaces the whole stored log and the state
-            machine.  Skip entries up to its index that were handed out earlier and are not applied
-            yet.  Call ``applied(snapshot.meta.index)`` when it is installed.
-        must_sync: the write needs an fsync.  Otherwise only ``commit`` has changed, which may be lost.
-        messages: may be sent at once.
-        after_persist: may be sent only AFTER this Ready and all earlier ones are durable.
-        committed: to apply, in order; all are committed AND durable here, so there is no need to wait.
+        number: the sequence number to pass to ``persisted``, starting at 1.
+        soft_state: the leader and role, if either has changed.
+        hard_state: the hard state, if it has changed. It must be durable *before* ``after_persist``
+            is sent.
+        entries: the entries to append. They may overwrite others, so first remove all stored
+            entries from ``entries[0].index`` on. They must be durable *before* ``after_persist`` is
+            sent.
+        snapshot: a snapshot to install *before* ``entries``. It replaces the whole stored log and
+            the state machine. Skip any entries up to its index that an earlier Ready returned and
+            that are not yet applied. Call ``applied(snapshot.meta.index)`` once it is installed.
+        must_sync: whether the write needs an fsync. If not, only ``commit`` has changed, which is
+            safe to lose.
+        messages: messages that can be sent immediately.
+        after_persist: messages to send only *after* this Ready and all earlier ones are durable.
+        committed: entries to apply, in order. They are already committed and locally durable, so
+            there is no need to wait.
         read_states: reads to serve once their index is applied.
-        dropped_reads: contexts of reads that will never be confirmed: fail them (a retryable error).
+        dropped_reads: the contexts of reads that will never be confirmed. Fail them with a
+            retryable error.
     """
 
     number: int
@@ -200,14 +207,14 @@ class ConfChangeKind(enum.IntEnum):
     """How the membership of one node changes."""
 
     ADD_VOTER = 0
-    """A new node, or a learner that is promoted."""
+    """Add a new voter, or promote a learner."""
     ADD_LEARNER = 1
-    """A new node, or a voter that is demoted."""
+    """Add a new learner, or demote a voter."""
     REMOVE = 2
 
 
 class ConfChange(msgspec.Struct, frozen=True, array_like=True):
-    """The change of one node's membership."""
+    """A change to one node's membership."""
 
     kind: ConfChangeKind
     node: str
@@ -216,13 +223,14 @@ class ConfChange(msgspec.Struct, frozen=True, array_like=True):
 class ConfEntry(msgspec.Struct, frozen=True, array_like=True):
     """The data of a CONF entry.
 
-    A simple one changes one node, so that old and new majorities overlap.  A joint one changes
-    several.  From then on every decision needs a majority of both halves, until a joint entry without
+    A simple change affects one node, so old and new majorities overlap. A joint change affects
+    several. After it, every decision needs a majority of both halves, until a joint entry without
     changes leaves the joint configuration.
 
     Attributes:
-        changes: one; or several in a joint entry, or none to leave the joint configuration.
-        context: for the shell; the core neither sets nor reads it.
+        changes: one change in a simple entry. In a joint entry, several changes, or none to leave
+            the joint configuration.
+        context: opaque data for the shell. The core neither sets nor reads it.
     """
 
     changes: tuple[ConfChange, ...]
@@ -234,25 +242,26 @@ class RaftConfig(msgspec.Struct, frozen=True, kw_only=True):
     """The configuration of one node.
 
     Attributes:
-        voters: initial voters; a snapshot's membership replaces them.
-        learners: initial learners, which receive the log but do not vote.
-        election_ticks: E.  A follower campaigns after a random timeout from [E, 2E) ticks.
-        heartbeat_ticks: ticks between heartbeats; less than E.
-        election_timeout_ticks: a fixed timeout instead of a random one.  Equal ones on all nodes
-            provoke split votes, a lower one on one node makes it the likely leader.  At least E.
-        max_entries_per_append: entries in one APPEND.
-        max_bytes_per_append: their total size (a single entry may exceed it).
-        max_inflight: APPENDs with entries in flight to one peer.
-        max_uncommitted: proposals are refused while this many entries are not committed.
-        max_entries_per_ready: maximum length of ``Ready.committed``.
-        pre_vote: hold a pre-vote before raising the term.
-        check_quorum: a leader that hears no majority for E ticks steps down, and nodes that hear
-            a leader ignore candidates.
-        lease_reads: allow ``lease_valid``; needs check_quorum, tick_ns, lease_ns.
-        lease_ns: how long a confirmed heartbeat round allows local reads, from its sending.
-        tick_ns: nominal length of a tick; used only for leases: to refuse one that is too long,
-            and for how long a node that has heard a leader elects no other, by its clock.
-        assertions_off: names from ``ASSERTIONS`` that do not fire.
+        voters: the initial voters. A snapshot's membership overrides them.
+        learners: the initial learners, which receive the log but do not vote.
+        election_ticks: E. A follower campaigns after a random timeout of [E, 2E) ticks.
+        heartbeat_ticks: the number of ticks between heartbeats. Must be less than E.
+        election_timeout_ticks: a fixed timeout of at least E, instead of a random one. Equal
+            timeouts on all nodes provoke split votes, and a lower timeout makes one node the likely
+            leader.
+        max_entries_per_append: the maximum number of entries in one APPEND.
+        max_bytes_per_append: their maximum total size. A single entry may exceed it.
+        max_inflight: the maximum number of nonempty APPENDs in flight to one peer.
+        max_uncommitted: proposals are rejected while this many entries are uncommitted.
+        max_entries_per_ready: the maximum length of ``Ready.committed``.
+        pre_vote: hold a pre-vote before incrementing the term.
+        check_quorum: make a leader step down if it does not hear from a majority for E ticks, and
+            make nodes that are in contact with a leader ignore candidates.
+        lease_reads: enable ``lease_valid``. Requires check_quorum, tick_ns and lease_ns.
+        lease_ns: how long a confirmed heartbeat round allows local reads, from when it was sent.
+        tick_ns: the nominal length of a tick. Only leases use it, to validate lease_ns and to time
+            how long a node withholds its vote after hearing from a leader.
+        assertions_off: the names of the ``ASSERTIONS`` to disable.
     """
 
     node: str
@@ -274,54 +283,57 @@ class RaftConfig(msgspec.Struct, frozen=True, kw_only=True):
     assertions_off: frozenset[str] = frozenset()
 
     def __post_init__(self) -> None:
-        """Refuse settings that can never work, and say how to correct them."""
+        """Validate the field values."""
         if not 1 <= self.heartbeat_ticks < self.election_ticks:
             raise ValueError(
-                f"raft {self.node}: heartbeat_ticks {self.heartbeat_ticks} must be in "
-                f"1..election_ticks-1 ({self.election_ticks - 1})"
+                f"raft {self.node}: heartbeat_ticks {self.heartbeat_ticks} must be from 1 to "
+                f"election_ticks - 1 ({self.election_ticks - 1})"
             )
         fixed_ticks = self.election_timeout_ticks
         if fixed_ticks is not None and fixed_ticks < self.election_ticks:
             raise ValueError(
-                f"raft {self.node}: election_timeout_ticks {fixed_ticks} is below election_ticks "
-                f"{self.election_ticks}; raise it"
+                f"raft {self.node}: election_timeout_ticks {fixed_ticks} must be at least "
+                f"election_ticks ({self.election_ticks})"
             )
         unknown = sorted(self.assertions_off - ASSERTIONS)
         if unknown:
             raise ValueError(
-                f"raft {self.node}: no assertion {unknown[0]!r}; known: "
+                f"raft {self.node}: unknown assertion {unknown[0]!r}: expected one of "
                 f"{', '.join(sorted(ASSERTIONS))}"
             )
         if self.lease_reads:
             self._check_lease()
 
     def _check_lease(self) -> None:
-        """E - 1 ticks must be longer than the lease by a tenth, even with perfect clocks.
+        """Check that E - 1 ticks exceed the lease by 10%, which is needed even without clock drift.
 
-        It is not E because a follower's first tick may follow right after the heartbeat.
+        The limit is E - 1 because a follower's first tick may fire right after the heartbeat.
         """
         promise_ns = (self.election_ticks - 1) * self.tick_ns
         if not self.check_quorum:
-            raise ValueError(f"raft {self.node}: lease_reads needs check_quorum; turn it on")
+            raise ValueError(
+                f"raft {self.node}: lease_reads requires check_quorum to be enabled"
+            )
         if not 0 < self.lease_ns * 11 < promise_ns * 10:
             raise ValueError(
-                f"raft {self.node}: lease_ns {self.lease_ns} must be positive and 1.1 times it "
-                f"below (election_ticks - 1) * tick_ns = {promise_ns}; shorten the lease"
+                f"raft {self.node}: lease_ns {self.lease_ns} must be positive, and 1.1 * "
+                f"lease_ns must be below (election_ticks - 1) * tick_ns = {promise_ns}; "
+                "shorten the lease"
             )
 
 
 class RestoredState(msgspec.Struct, frozen=True, kw_only=True):
-    """The stored state at the start.  It must be DURABLE: fsync the files after reading them.
+    """The stored state that a node starts from. It must be *durable*, so fsync it after reading.
 
-    (After a kill, bytes that were written but not synced can still be read.  The core considers
-    everything durable that it gets here, and would acknowledge it.)
+    After a kill, bytes that were written but never synced can still be read. The core treats all
+    restored state as durable, and would acknowledge it.
 
     Attributes:
-        hard_state: as last written.
-        snapshot: the stored one; the state machine has this state and no later entries.
+        hard_state: the last hard state that was written.
+        snapshot: the stored snapshot. The state machine must match it exactly.
         entries: the stored log after the snapshot, without gaps.
-        is_new_group: the group is new, and has had no leader, so this member cannot have promised any
-            leader not to vote.  False if the state was read from a disk.
+        is_new_group: whether the group is new and has never had a leader, so that no lease can
+            depend on this member. False if the state was read from disk.
     """
 
     hard_state: HardState = HardState()

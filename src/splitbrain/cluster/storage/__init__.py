@@ -1,1 +1,1 @@
-"""A store's data: ``logfile`` is its log, ``columns`` the state that the log's ``commands`` produce."""
+"""A store's data: the log (``logfile``), its ``commands``, and the state machine (``columns``)."""

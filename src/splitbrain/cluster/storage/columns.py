@@ -1,17 +1,17 @@
-"""The state machine of one region: four columns of keys and values, each ordered by key.
+"""The state machine of one region: four ordered key-value maps, called column families.
 
-The writes of a log entry are applied atomically, and the same batches in the same order give the same
-state, digest and snapshot bytes on every store.  The state machine does not interpret the bytes:
-``mvcc`` writes the first three columns, raw operations the last one.
+The writes of a log entry are applied atomically. The same batches in the same order produce the
+same state, digest and snapshot bytes on every store. The state machine does not interpret the
+bytes. ``mvcc`` writes the first three column families, and raw operations write the last.
 
     column   key                      value
     DEFAULT  encoded key + start_ts   a value that is too long for its lock or record
-    LOCK     encoded key              the lock of the key
-    WRITE    encoded key + commit_ts  what a transaction did to the key
+    LOCK     encoded key              the key's lock
+    WRITE    encoded key + commit_ts  a commit or rollback record
     RAW      key                      value
 
-A region's bounds are compared with the stored keys of all columns.  The bounds of a transactional
-region are encoded keys, so all versions of a user key are on the same side of them.
+A region's bounds apply to the stored keys of all column families. The bounds of a transactional
+region are encoded keys, so all versions of a user key fall in the same region.
 
     >>> state = Columns()
     >>> state.apply([(Column.RAW, b"a", b"1"), (Column.RAW, b"m", b"2")])
@@ -35,7 +35,7 @@ from sortedcontainers import SortedDict
 
 
 class Column(enum.IntEnum):
-    """One of the ordered maps (TiKV: a column family)."""
+    """A column family, which is one of the ordered maps."""
 
     DEFAULT = 0
     LOCK = 1
@@ -44,17 +44,17 @@ class Column(enum.IntEnum):
 
 
 Write: TypeAlias = tuple[Column, bytes, bytes | None]
-"""Column, stored key, and new value; None removes the key if it exists."""
+"""A (column, stored key, new value) triple. A value of None deletes the key."""
 
 _encoder = msgspec.msgpack.Encoder()
 _decoder = msgspec.msgpack.Decoder(tuple[tuple[tuple[bytes, bytes], ...], ...])
 
 
 class Columns:
-    """All stored keys of one region, at one index of its log.
+    """All stored keys of one region, as of one log index.
 
     Attributes:
-        size_bytes: the size of all stored keys and values together.
+        size_bytes: the total size of all stored keys and values.
     """
 
     __slots__ = ("_maps", "size_bytes")
@@ -67,7 +67,7 @@ class Columns:
         return sum(len(column) for column in self._maps)
 
     def apply(self, writes: Iterable[Write]) -> None:
-        """Apply all ``writes`` in order; constant time each, logarithmic for new and removed keys."""
+        """Apply ``writes`` in order. An update takes O(1) time, and an insert or delete O(log n)."""
         maps = self._maps
         for column, key, value in writes:
             if value is not None:
@@ -90,7 +90,7 @@ class Columns:
     def scan(
         self, column: Column, start: bytes = b"", end: bytes = b"", *, reverse: bool = False
     ) -> Iterator[tuple[bytes, bytes]]:
-        """Pairs of [start, end), in ascending or descending order; empty ``end``: unbounded.
+        """Yield the pairs in [start, end), in either order. An empty ``end`` is unbounded.
 
         The state must not change during the iteration.
         """
@@ -99,11 +99,11 @@ class Columns:
             yield key, pairs[key]
 
     def count(self, column: Column) -> int:
-        """The number of keys in a column."""
+        """Return the number of keys in a column family."""
         return len(self._maps[column])
 
     def split_off(self, start: bytes, end: bytes = b"") -> Columns:
-        """Remove [start, end) from all columns, and return it; linear in the number of removed keys."""
+        """Remove [start, end) from all columns and return it, in time linear in its size."""
         removed = Columns()
         for own_pairs, removed_pairs in zip(self._maps, removed._maps, strict=True):
             keys = list(own_pairs.irange(start, end or None, inclusive=(True, False)))
@@ -113,7 +113,7 @@ class Columns:
         return removed
 
     def merge(self, neighbour: Columns) -> None:
-        """Add the state of a neighbour, which has no key in common."""
+        """Add the state of a neighboring region, which must have no keys in common with this one."""
         for own_pairs, new_pairs in zip(self._maps, neighbour._maps, strict=True):
             old_count = len(own_pairs)
             own_pairs.update(new_pairs)
@@ -127,13 +127,15 @@ class Columns:
         return len(self.split_off(start, end))
 
     def snapshot(self) -> bytes:
-        """The whole state; equal states give equal bytes."""
+        """Serialize the whole state. Equal states produce equal bytes."""
         return _encoder.encode([list(pairs.items()) for pairs in self._maps])
 
     def restore(self, data: bytes) -> None:
-        """Replace the state by that of a ``snapshot``; empty ``data`` is the empty state."""
+        """Replace the state with a ``snapshot``. Empty ``data`` restores the empty state."""
         columns = _decoder.decode(data) if data else ()
-        assert len(columns) in (0, len(Column)), f"a snapshot of {len(columns)} columns"
+        assert len(columns) in (0, len(Column)), (
+            f"the snapshot has an unexpected number of columns: {len(columns)}"
+        )
         self._maps = tuple(SortedDict(columns[column] if columns else ()) for column in Column)
         self.size_bytes = self._measure()
 
@@ -144,9 +146,9 @@ class Columns:
         )
 
     def digest(self) -> str:
-        """A short hash of the state, to compare replicas at the same log index.
+        """Return a short hash of the state, for comparing replicas at the same log index.
 
-        It is of no use with garbage collection: each replica collects by itself, so only locks and
-        versions above the safe point must be equal.
+        This does not work with garbage collection. Each replica collects garbage independently, so
+        only the locks and the versions above the safe point have to match.
         """
         return hashlib.sha256(self.snapshot()).hexdigest()[:16]

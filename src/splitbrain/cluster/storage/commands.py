@@ -1,12 +1,12 @@
 """The commands in a region's log, and their effect on the region's state.
 
-Execution is deterministic: the same commands in the same order give the same states, outcomes and
-snapshot bytes on every store.  A raw compare-and-swap is decided here, WHEN IT IS APPLIED: at that
-entry every store has the same state.  A transaction's writes were decided before they were proposed,
-under latches, and are a plain batch.
+Execution is deterministic: the same commands in the same order produce the same states, outcomes
+and snapshot bytes on every store. A raw compare-and-swap is evaluated *when it is applied*, because
+every store has the same state at that entry. A transaction's writes are decided under latches
+before they are proposed, so they are a plain batch.
 
-Each command has the ``version`` of the region for which it was proposed.  It is compared with the
-region's version when the command is applied, see ``store.peer``.
+Each command carries the region ``version`` for which it was proposed. That is compared with the
+region's current version when the command is applied (see ``store.peer``).
 
     >>> state = Columns()
     >>> execute(state, Put(b"k", b"1")).succeed
@@ -57,10 +57,11 @@ class Cas(msgspec.Struct, frozen=True, tag=3, array_like=True, gc=False):
 
 
 class Batch(msgspec.Struct, frozen=True, tag=4, array_like=True, gc=False):
-    """Set (None: remove) several stored keys atomically.
+    """Atomically set or (with a value of None) delete several stored keys.
 
-    ``safe_point``: the GC safe point of the state on which this was decided.  All replicas adopt it
-    when they apply the batch, so that none serves reads below it, or decides by records below it.
+    ``safe_point`` is the GC safe point of the state on which the batch was decided. All replicas
+    adopt it when they apply the batch, so that none serves reads below it or bases a decision on
+    records below it.
     """
 
     writes: tuple[tuple[Column, bytes, bytes | None], ...]
@@ -69,7 +70,7 @@ class Batch(msgspec.Struct, frozen=True, tag=4, array_like=True, gc=False):
 
 
 class DeleteRange(msgspec.Struct, frozen=True, tag=5, array_like=True, gc=False):
-    """Remove all raw keys of [start, end); empty ``end``: up to the end of the region."""
+    """Delete all raw keys in [start, end). An empty ``end`` means the end of the region."""
 
     start: bytes
     end: bytes
@@ -77,11 +78,11 @@ class DeleteRange(msgspec.Struct, frozen=True, tag=5, array_like=True, gc=False)
 
 
 class Split(msgspec.Struct, frozen=True, tag=6, array_like=True):
-    """Split the region at ``keys``: the new regions are on the left, the old one keeps the last part.
+    """Split the region at ``keys``. The original region keeps the rightmost part.
 
     Attributes:
-        keys: the end of each new region, ascending.
-        ids: the ids of each new region and of its peers.
+        keys: the end key of each new region, in ascending order.
+        ids: the ids of each new region and its peers.
     """
 
     keys: tuple[bytes, ...]
@@ -91,21 +92,21 @@ class Split(msgspec.Struct, frozen=True, tag=6, array_like=True):
 
 
 class ComputeHash(msgspec.Struct, frozen=True, tag=7, array_like=True):
-    """Every replica hashes its state at this entry; the state does not change.
+    """Make every replica hash its state at this entry. The state does not change.
 
-    ``safe_point``: garbage up to it is left out, as some replicas may have collected it.
+    Garbage up to ``safe_point`` is excluded, because some replicas may have collected it.
     """
 
     safe_point: int = 0
 
 
 class PrepareMerge(msgspec.Struct, frozen=True, tag=8, array_like=True):
-    """Prepare to merge the region into its neighbour ``target``; it accepts no further writes.
+    """Prepare to merge the region into its neighbor ``target``, and stop accepting writes.
 
     Attributes:
-        target: the neighbour, which must not change before the merge.
-        before: index and term up to which every peer had the log when this was proposed.
-        entries: the entries after ``before``, without this one, for peers that lack them.
+        target: the neighbor, which must not change before the merge.
+        before: the index and term up to which every peer had the log at the time of the proposal.
+        entries: the entries between ``before`` and this one, for peers that are missing them.
     """
 
     target: Region
@@ -116,11 +117,11 @@ class PrepareMerge(msgspec.Struct, frozen=True, tag=8, array_like=True):
 
 
 class CommitMerge(msgspec.Struct, frozen=True, tag=9, array_like=True):
-    """In the target's log: merge the region ``source_id`` into it, once that has applied ``prepare``.
+    """Merge the region ``source_id`` into this one, once the source has applied ``prepare``.
 
     Attributes:
         source_id: the region that ceases to exist.
-        prepare: the entry of its log with the :class:`PrepareMerge`.
+        prepare: the :class:`PrepareMerge` entry from the source's log.
         version: the target's version.
         conf_version: the target's conf_version.
     """
@@ -132,13 +133,13 @@ class CommitMerge(msgspec.Struct, frozen=True, tag=9, array_like=True):
 
 
 class RollbackMerge(msgspec.Struct, frozen=True, tag=10, array_like=True):
-    """The merge prepared at ``index`` is cancelled, because the target has changed."""
+    """Cancel the merge that was prepared at ``index``, because the target has changed."""
 
     index: int
 
 
 class CompactLog(msgspec.Struct, frozen=True, tag=11, array_like=True):
-    """Every replica may store a snapshot, and remove its log entries up to ``index``."""
+    """Allow every replica to take a snapshot and discard its log entries up to ``index``."""
 
     index: int
 
@@ -150,7 +151,7 @@ Command: TypeAlias = DataCommand | Split | ComputeHash | MergeCommand | CompactL
 
 
 class Outcome(NamedTuple):
-    """The result of a command; only Cas has ``previous``."""
+    """The result of a command. Only Cas sets ``previous``."""
 
     succeed: bool
     previous: bytes | None
@@ -163,7 +164,7 @@ _decoder: msgspec.msgpack.Decoder[Any] = msgspec.msgpack.Decoder(Command)
 
 
 def encode_command(command: Command) -> bytes:
-    """The data of a log entry."""
+    """Encode a command as the data of a log entry."""
     return _encoder.encode(command)
 
 
@@ -173,7 +174,7 @@ def decode_command(data: bytes) -> Command:
 
 
 def execute(state: Columns, command: DataCommand) -> Outcome:
-    """Apply ``command``; constant time for each key, logarithmic if it is added or removed."""
+    """Apply ``command``. Each update takes O(1) time, and each insert or delete O(log n)."""
     if isinstance(command, Put):
         state.put(RAW, command.key, command.value)
         return DONE
@@ -195,7 +196,7 @@ def execute(state: Columns, command: DataCommand) -> Outcome:
 
 
 def key_outside(command: DataCommand, region: Region) -> bytes | None:
-    """The first key of ``command`` that is not in ``region``; None: all keys are."""
+    """Return the first key of ``command`` that is outside ``region``, if any."""
     if isinstance(command, Put):
         return None if region.covers(command.key) else command.key
     if isinstance(command, Batch):
@@ -210,9 +211,10 @@ def key_outside(command: DataCommand, region: Region) -> bytes | None:
 def raw_pairs(
     state: Columns, start: bytes, end: bytes, *, limit: int, reverse: bool = False
 ) -> Iterator[tuple[bytes, bytes]]:
-    """Up to ``limit`` raw pairs of [start, end) in order; empty ``end``: no upper bound.
+    """Yield up to ``limit`` raw pairs in [start, end), in order. An empty ``end`` is unbounded.
 
-    With ``reverse``: pairs of [end, start), descending; an empty ``start`` is below all keys.
+    With ``reverse``, yield the pairs in [end, start) in descending order. An empty ``start`` then
+    matches no keys.
     """
     if reverse and not start:
         return

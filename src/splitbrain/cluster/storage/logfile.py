@@ -1,35 +1,36 @@
-"""The durable log of one node, for all its Raft groups, in one append-only file.
+"""A node's durable log: one append-only file for all its Raft groups.
 
-A store has a group for each of its regions; a member of the placement driver has one group.  The file
-consists of records.  Those of a group begin with its id, eight bytes:
+A store has one group per region, and a placement driver member has a single group. The file is a
+sequence of records. A record that belongs to a group starts with the group's eight-byte id.
 
     format      4                      the first record of every file
-    group       note, hard state,      replaces all earlier records of the group; the note is the
-                snapshot               store's own data about it
-    hard state  term, vote, commit     the last one counts
+    group       metadata, hard state,  replaces all earlier records of the group; the metadata is
+                snapshot               opaque data from the store
+    hard state  term, vote, commit     replaces the group's previous hard state
     entry       one log entry          replaces the group's stored entries from its index on
-    tombstone   note                   the group was removed; only the note is kept
+    tombstone   metadata               the group was removed, and only its metadata is kept
     synced      offset                 the file was durable up to this offset
 
-**Group commit.**  Bytes are written when ``append`` is called.  At most one fsync is in progress, for
-all groups together.  Records that are appended meanwhile share the next fsync: under load one fsync
-covers many requests of many groups.
+**Group commit.** Bytes are written as soon as ``append`` is called. At most one fsync is in
+progress for the whole file. Records that are appended during it share the next fsync, so under load
+one fsync covers many requests from many groups.
 
-**Compaction and snapshots.**  The file is rewritten by one atomic replace, as [format, then for each
-group: the group record and the entries after its snapshot, then synced].  So no crash can leave a
-snapshot without its log, or a log without its snapshot, or only one of two groups after a split.  While
-the replace is in progress, new records are kept in memory, and appended after it.
+**Compaction and snapshots.** The file is rewritten with one atomic replace. The new file contains
+the format record, then each group's group record and the entries after its snapshot, and then a
+synced record. A crash therefore cannot leave a snapshot without its log, a log without its
+snapshot, or only one of the two groups from a split. Records that are written during the replace
+are buffered in memory and appended afterwards.
 
-**Completion** is reported in the order of the calls, across all groups.  After each sync, and the
-completions that it causes, ``on_synced`` is called once.  A failed fsync raises :class:`DiskFailed` in
-the disk's callback, which ends the node: it is unknown which bytes are on the disk, and a second fsync
-would report success without them (PostgreSQL's "fsyncgate" of 2018).
+**Completion** is reported in call order, across all groups. ``on_synced`` is called once after each
+sync and its completion callbacks. A failed fsync raises :class:`DiskFailed` in the disk's callback,
+which stops the node. The state of the disk is then unknown, and a second fsync could report success
+even though data was lost (PostgreSQL's "fsyncgate" of 2018).
 
-**Recovery** (``open``) syncs what it has read before it completes.  After a kill the file has bytes
-that were written but never synced.  If they were acknowledged now, the next power loss could lose
-them.
+**Recovery** (``open``) syncs the data that it has read before it completes. After a kill, the file
+contains bytes that were written but never synced. If they were acknowledged without a sync, the
+next power loss could lose them.
 
-:mod:`.records` tells a corrupt file from a torn tail.
+:mod:`.records` distinguishes a corrupt file from a torn tail.
 """
 
 from __future__ import annotations
@@ -52,7 +53,7 @@ from splitbrain.env import Disk
 from splitbrain.errors import NewerStore
 
 FORMAT = 4
-# Formats 2 and 3 had no record ``synced``; 3 had ``whole`` at the end of a replaced file.
+# Formats 2 and 3 have no ``synced`` record. Format 3 ends a replaced file with a ``whole`` record.
 _READABLE = (2, 3, 4)
 LOG_FILE = "raft.log"
 
@@ -79,7 +80,7 @@ _decoders: dict[int, msgspec.msgpack.Decoder[_Group | HardState | Entry | bytes]
 
 
 class DiskFailed(Exception):
-    """The disk has reported an error: the node must end, and start again with the data on the disk."""
+    """The disk reported an error. The node must stop, and restart from the data on disk."""
 
 
 class Stored(msgspec.Struct, frozen=True):
@@ -94,7 +95,7 @@ class Stored(msgspec.Struct, frozen=True):
 
 
 class GroupLog:
-    """One group's part of the file; :meth:`LogFile.group` makes it."""
+    """One group's part of the log file, created by :meth:`LogFile.group`."""
 
     __slots__ = (
         "_entries",
@@ -109,7 +110,7 @@ class GroupLog:
     def __init__(self, file: LogFile, group: int) -> None:
         self._file = file
         self._prefix = group.to_bytes(_GROUP_BYTES, "big")
-        # The content of the file once everything so far is written.
+        # These fields mirror what the file will contain once all pending writes are complete.
         self._reset()
 
     def _reset(self) -> None:
@@ -120,7 +121,7 @@ class GroupLog:
         self._is_tombstone = False
 
     def stored(self) -> Stored:
-        """The content after a restart, if all completions were reported before it."""
+        """Return what a restart would restore once all pending writes have completed."""
         return Stored(
             self._hard_state,
             self._snapshot,
@@ -132,14 +133,15 @@ class GroupLog:
     def append(
         self, hard_state: HardState | None, entries: Sequence[Entry], *, sync: bool, done: Done
     ) -> None:
-        """Write; ``done`` is called when this call and all earlier ones, of any group, are durable.
+        """Append records. Call ``done`` when they and all earlier writes of any group are durable.
 
-        Without ``sync`` only the earlier calls must be durable, so ``done`` may be called at once.
+        Without ``sync``, only the earlier writes must be durable, so ``done`` may be called
+        immediately.
         """
         self._add(hard_state, entries)
         file = self._file
         file.entries_written += len(entries)
-        if not file.rewrite_pending:  # else the rewrite will include them
+        if not file.rewrite_pending:  # otherwise, the rewrite will include them
             prefix = self._prefix
             records = [(_ENTRY, prefix + _encode(entry)) for entry in entries]
             if hard_state is not None:
@@ -154,14 +156,14 @@ class GroupLog:
         entries: Sequence[Entry],
         done: Done,
     ) -> None:
-        """Replace the group's log by ``snapshot`` and the ``entries`` after it."""
+        """Replace the group's log with ``snapshot`` and the ``entries`` that follow it."""
         self._snapshot = snapshot
         self._entries = []
         self._add(hard_state, entries)
         self._file.rewrite(done)
 
     def compact(self, snapshot: Snapshot, done: Done) -> None:
-        """Replace the entries up to ``snapshot`` by the snapshot."""
+        """Replace the entries that ``snapshot`` covers with the snapshot."""
         compacted_count = snapshot.meta.index - self._snapshot.meta.index
         assert 0 <= compacted_count <= len(self._entries), "compaction beyond the stored log"
         self._snapshot = snapshot
@@ -169,9 +171,9 @@ class GroupLog:
         self._file.rewrite(done)
 
     def begin(self, note: bytes, snapshot: Snapshot, hard_state: HardState) -> None:
-        """Start a group, with this as its whole content, whether it existed before or not.
+        """Create a group with this content, replacing any existing content.
 
-        It is durable with the next sync, and before all that is written later.
+        The record becomes durable with the next sync, and before anything that is written later.
         """
         self._reset()
         self._note, self._snapshot, self._hard_state = note, snapshot, hard_state
@@ -180,10 +182,10 @@ class GroupLog:
             self._file.write((_GROUP, self._prefix + _encode(group_record)))
 
     def write_tombstone(self, note: bytes, *, with_rewrite: bool = False) -> None:
-        """Remove the group except for ``metadata``; durable like ``begin``.
+        """Remove the group and keep only its metadata, with the same durability as ``begin``.
 
-        ``with_rewrite``: it is written only by the next rewrite, which the caller requests for another
-        group.  Until then the group still exists in the file.
+        With ``with_rewrite``, the tombstone is only written by the next rewrite, which the caller
+        requests for another group. Until then, the group still exists in the file.
         """
         self._reset()
         self._note, self._is_tombstone = note, True
@@ -191,7 +193,7 @@ class GroupLog:
             self._file.write((_TOMBSTONE, self._prefix + _encode(note)))
 
     def _add(self, hard_state: HardState | None, entries: Sequence[Entry]) -> None:
-        assert not self._is_tombstone, "a write to a group that is no more"
+        assert not self._is_tombstone, "cannot write to a group that has been removed"
         if hard_state is not None:
             self._hard_state = hard_state
         if entries:
@@ -217,7 +219,7 @@ class GroupLog:
             self._add(None, (content,))
 
     def records(self) -> Iterable[tuple[int, bytes]]:
-        """Types and payloads of the records for the current content."""
+        """Yield the (type, payload) records that represent the current content."""
         prefix = self._prefix
         if self._is_tombstone:
             yield _TOMBSTONE, prefix + _encode(self._note)
@@ -230,13 +232,14 @@ class GroupLog:
 class LogFile:
     """The log file of one store.
 
-    Call ``open`` once and wait for its completion; then write by :meth:`group`.
+    Call ``open`` once and wait for it to complete. Then write through :meth:`group`.
 
     Attributes:
-        fsyncs: fsyncs and replaces completed so far.
-        entries_written: entries written so far.
-        torn_bytes: size of the torn tail that ``open`` has cut off.
-        rewrite_pending: a rewrite will begin, and include everything that is written until then.
+        fsyncs: the number of completed fsyncs and replaces.
+        entries_written: the number of entries written.
+        torn_bytes: the size of the torn tail that ``open`` removed.
+        rewrite_pending: whether a rewrite is due. It will include everything written before it
+            starts.
     """
 
     def __init__(
@@ -247,7 +250,7 @@ class LogFile:
         self._notify_synced = on_synced
         self._groups: dict[int, GroupLog] = {}
         self._size = self._sync_size = 0
-        # Writes that need a sync are numbered; each callback waits until its number is durable.
+        # Writes that need a sync are numbered. Each callback waits until its write is durable.
         self._last_write = 0
         self._durable_write = 0
         self._callbacks: deque[tuple[int, Done]] = deque()
@@ -261,7 +264,7 @@ class LogFile:
 
     @property
     def size(self) -> int:
-        """The size of the file, with the records that wait for a replace."""
+        """The size of the file, including records that are buffered during a replace."""
         return self._size
 
     @property
@@ -270,18 +273,18 @@ class LogFile:
         return self._in_flight
 
     def group(self, group_id: int) -> GroupLog:
-        """The log of one group, which may be new."""
+        """Return a group's log, creating it if necessary."""
         log = self._groups.get(group_id)
         if log is None:
             log = self._groups[group_id] = GroupLog(self, group_id)
         return log
 
     def stored(self) -> Mapping[int, Stored]:
-        """The content of each group after a restart, in the order of their first records."""
+        """Return each group's content, in the order in which the groups first appear."""
         return {group_id: log.stored() for group_id, log in self._groups.items()}
 
     def after_power_loss(self) -> Mapping[int, Stored] | None:
-        """The content after a loss of power at this moment; None if the disk cannot tell."""
+        """Return what would survive a power loss now, or None if the disk cannot report that."""
         durable = getattr(self._disk, "durable", None)
         if durable is None:
             return None
@@ -291,13 +294,13 @@ class LogFile:
         return log_file.stored()
 
     def open(self, done: Done) -> Mapping[int, Stored]:
-        """Read the file; ``done`` is called later, when everything that was read is durable.
+        """Read the file, and call ``done`` later, once everything that was read is durable.
 
-        New records may be written before that; they share its sync.
+        New records may be written before then, and share the same sync.
 
         Raises:
             CorruptLog: the file is corrupt.
-            NewerStore: another version has written it.
+            NewerStore: the file was written in an unsupported format.
         """
         data = self._disk.read(self._name)
         records, valid_end = scan(self._name, data)
@@ -312,7 +315,7 @@ class LogFile:
         return self.stored()
 
     def start(self) -> None:
-        """Sync what ``open`` has read, and what was written since."""
+        """Sync the data that ``open`` has read, and anything written since."""
         self._start_sync()
 
     def _replay(self, record: Record) -> None:
@@ -326,25 +329,25 @@ class LogFile:
             group_id = int.from_bytes(payload[:_GROUP_BYTES], "big")
             self.group(group_id).replay(content)
         except (KeyError, msgspec.DecodeError, msgspec.ValidationError) as error:
-            raise self._corrupt(record, f"type {type_}: {error}") from error
+            raise self._corrupt(record, f"invalid record of type {type_}: {error}") from error
         except AssertionError as error:
             raise self._corrupt(record, str(error)) from error
 
     def _check_format(self, log_format: int) -> None:
         if log_format not in _READABLE:
             raise NewerStore(
-                f"log file {self._name} has format {log_format}, this version knows {FORMAT}; "
-                f"start it with the version that wrote it"
+                f"log file {self._name} has format {log_format}, but this version uses "
+                f"format {FORMAT}. Start the node with the version that wrote the file."
             )
         self.rewrite_pending = log_format != FORMAT
 
     def _corrupt(self, record: Record, problem: str) -> CorruptLog:
         return CorruptLog(self._name, record.offset, problem)
 
-    # -- for the groups --------------------------------------------------------------------------
+    # -- used by GroupLog ------------------------------------------------------------------------
 
     def write(self, *records: tuple[int, bytes]) -> None:
-        """Append records, given as types and payloads, by one call of the disk."""
+        """Append (type, payload) records with a single disk write."""
         size, packed_records = self._size, []
         for type_, payload in records:
             record = pack(size, type_, payload)
@@ -360,7 +363,7 @@ class LogFile:
             self._disk.append(self._name, data)
 
     def wait(self, done: Done, *, sync: bool) -> None:
-        """Call ``done`` when all writes are durable; without ``sync`` those that need a sync."""
+        """Call ``done`` when all writes are durable or, without ``sync``, all that need a sync."""
         if sync:
             self._last_write += 1
         elif not self._callbacks:
@@ -370,7 +373,7 @@ class LogFile:
         self._start_sync()
 
     def rewrite(self, done: Done) -> None:
-        """Replace the whole file by the current content of all groups."""
+        """Replace the whole file with the current content of all groups."""
         self.rewrite_pending = True
         self.wait(done, sync=True)
 
@@ -394,7 +397,7 @@ class LogFile:
 
     def _on_synced(self, last_write: int, error: Exception | None) -> None:
         if error is not None:
-            raise DiskFailed(f"{self._name}: {error}; restart the store") from error
+            raise DiskFailed(f"cannot sync {self._name}: {error}; restart the store") from error
         self.fsyncs += 1
         self._in_flight = False
         self._durable_write = last_write

@@ -1,25 +1,26 @@
-"""The records of the log file, and how to tell a corrupt file from a torn tail.
+"""The log file's record format, and how corruption is distinguished from a torn tail.
 
-A record is a 12-byte header and a payload:
+A record is a 12-byte header followed by a payload:
 
     magic 2 | type 1 | reserved 1 | length 4 | checksum 4 | payload
 
-The checksum (CRC-32) covers the record's offset in the file, its type, its length and the payload.  The
-offset is part of it so that a log file which is stored as a value in another one is not read as
-records.
+The checksum (CRC-32) covers the record's offset in the file, its type, its length and the payload.
+Including the offset ensures that a log file which is stored as a value inside another one is not
+mistaken for records.
 
-Reading stops at the first invalid record.  It can have two causes; one is harmless, the other is a loss
-of acknowledged data:
+Reading stops at the first invalid record, which has one of two causes:
 
-- A **torn tail**: the machine lost power while it wrote the last bytes.  They were never acknowledged,
-  and are cut off.  Valid records may follow them, because a disk writes pages in any order.
-- A **corrupt middle**: bits have changed in records that were written long ago.  Cutting the file here
-  would silently lose acknowledged data, so the store must refuse to start (:class:`CorruptLog`).
+- A **torn tail** is harmless. The machine lost power while writing the last bytes, so they were
+  never acknowledged and can be discarded. Valid records may follow them, because a disk can write
+  pages in any order.
+- **Corruption** means that bits have changed in records that were already durable. Truncating the
+  file there would silently lose acknowledged data, so the store must not start
+  (:class:`CorruptLog`).
 
-To tell them apart, the writer adds a record of type ``SYNCED`` after each sync, and at the end of each
-file that it replaces.  It has the offset up to which the file was durable.  If the invalid record is
-below the offset of any such record, anywhere in the file, the file is corrupt; otherwise it has a torn
-tail:
+To distinguish the two, the writer adds a ``SYNCED`` record after each sync, and at the end of each
+replaced file. It contains the offset up to which the file was durable. If the invalid record is
+below the offset in any ``SYNCED`` record, anywhere in the file, the file is corrupt. Otherwise, it
+has a torn tail:
 
     >>> log = pack(0, SYNCED, synced_payload(0))
     >>> for payload in (b"first", b"second"):
@@ -31,8 +32,8 @@ tail:
     Traceback (most recent call last):
     splitbrain.cluster.storage.records.CorruptLog: log file f is corrupt at byte 20: ...
 
-Files of older formats have no such record.  There, any valid record after the invalid one is a sign of
-corruption.
+Older formats have no ``SYNCED`` records. In those files, any valid record after the invalid one is
+treated as a sign of corruption.
 """
 
 from __future__ import annotations
@@ -44,7 +45,7 @@ from zlib import crc32
 from splitbrain.errors import HostError
 
 SYNCED = 7
-"""Type of the records that say how much of the file was durable; see :func:`synced_payload`."""
+"""The type of the record that marks how much of the file was durable. See :func:`synced_payload`."""
 
 MAGIC = b"\xb5\x1b"
 _HEADER = struct.Struct("<2sBBII")
@@ -52,12 +53,13 @@ _CHECKSUM_INPUT = struct.Struct("<QBI")
 
 
 class CorruptLog(HostError):
-    """A log file is corrupt: this store must not start, and its data must be replaced."""
+    """A log file is corrupt. The store must not start until its data has been replaced."""
 
     def __init__(self, file: str, offset: int, problem: str) -> None:
         super().__init__(
-            f"log file {file} is corrupt at byte {offset}: {problem}; acknowledged data may be "
-            f"lost, so this store refuses to start: remove its data and let it join as a new one"
+            f"log file {file} is corrupt at byte {offset}: {problem}. Acknowledged data may "
+            "have been lost, so this store will not start. Remove its data and add it to "
+            "the cluster as a new store."
         )
         self.file = file
         self.offset = offset
@@ -81,7 +83,7 @@ def pack(offset: int, type_: int, payload: bytes) -> bytes:
 
 
 def synced_payload(offset: int) -> bytes:
-    """The payload of a ``SYNCED`` record: all below ``offset`` is durable."""
+    """Build the payload of a ``SYNCED`` record, which marks everything below ``offset`` as durable."""
     return offset.to_bytes(8, "big")
 
 
@@ -99,16 +101,17 @@ def _record_at(view: memoryview, offset: int) -> Record | None:
 
 
 def scan(file: str, data: bytes) -> tuple[list[Record], int]:
-    """All records up to the first invalid one, and the offset where they end.
+    """Read all records up to the first invalid one.
+
+    For an undamaged file, the time is linear in its size. Otherwise, every occurrence of the magic
+    bytes after the invalid record is also tried as a record.
 
     Returns:
-        The records, and ``len(data)`` or the offset of a torn tail, which the caller cuts off.
+        The records and the offset at which they end. That is ``len(data)``, or the start of a torn
+            tail that the caller must discard.
 
     Raises:
-        CorruptLog: the first invalid record was once durable.
-
-    The time is linear in the file's size if it is not damaged.  Otherwise each occurrence of the magic
-    bytes after the invalid record is tried.
+        CorruptLog: the first invalid record had been durable.
     """
     view = memoryview(data)
     records: list[Record] = []
@@ -125,7 +128,7 @@ def scan(file: str, data: bytes) -> tuple[list[Record], int]:
         while later >= 0:
             record = _record_at(view, later)
             if record is not None and (not has_sync_records or _proves_durable(record, offset)):
-                problem = f"no valid record here, but one at byte {later}"
+                problem = f"the record is invalid, but a valid one follows at byte {later}"
                 raise CorruptLog(file, offset, problem)
             later = data.find(MAGIC, later + 1)
     return records, offset

@@ -1,12 +1,12 @@
-"""The store of minitikv.
+"""The minitikv store.
 
-Each module imports only those below it::
+Each module imports only the modules below it::
 
-    store                                    one node: carries out the effects of its peers
+    store                                    one node, which executes the effects of its peers
     pdlink, verbs                            placement driver, garbage collection, administration
     peer                                     one region on one store
-    changes, transactions, reads, hashes     components of a peer
-    proposals                                which client waits for which log entry
-    effects, views                           what a peer requests; what its components share
+    changes, transactions, reads, hashes     the components of a peer
+    proposals                                the clients that are waiting for log entries
+    effects, views                           a peer's requests, and its components' shared state
     regions, replies, deadlocks              pure rules, and the deadlock detector
 """
