@@ -1,7 +1,7 @@
-"""The program: ``splitbrain``, and ``python -m splitbrain`` where its script is not on the path.
+"""The entry point of ``splitbrain`` and ``python -m splitbrain``.
 
-Python exits with 1 after an uncaught exception, and 1 means *invalid* here.  So all imports are inside
-the ``try`` statement, which also catches the errors of a broken installation.
+Python exits with status 1 after an uncaught exception, but for splitbrain 1 means *invalid*. All
+imports are therefore inside the ``try`` statement, so that a broken installation exits with 4.
 """
 
 from __future__ import annotations
@@ -13,16 +13,16 @@ _CANNOT = 4
 
 
 def main() -> NoReturn:
-    """Run the command line and end the process."""
+    """Run the command line and exit the process."""
     try:
         from splitbrain.cli import main as command
 
         command(prog_name="splitbrain")
-    except SystemExit:  # the command line's own, with its exit code
+    except SystemExit:  # a normal exit, with the command's exit code
         raise
-    except BaseException as error:  # noqa: BLE001 - no error may look like a verdict
+    except BaseException as error:  # noqa: BLE001 - an error must never be mistaken for a verdict
         _print_error(error)
-    sys.exit(_CANNOT)  # noqa: TID251 - the last frame
+    sys.exit(_CANNOT)  # noqa: TID251 - the outermost frame
 
 
 def _print_error(error: BaseException) -> None:
@@ -33,7 +33,7 @@ def _print_error(error: BaseException) -> None:
         message = "interrupted" if is_interrupt else report_unexpected(error)
         sys.stderr.write(f"splitbrain: {message}\n")
         sys.stderr.flush()
-    except BaseException:  # noqa: BLE001, S110 - out of memory or stderr closed: the exit code remains
+    except BaseException:  # noqa: BLE001, S110 - out of memory or stderr is closed; still exit with 4
         pass
 
 

@@ -1,7 +1,7 @@
-"""The ``splitbrain`` command group, which loads the modules of ``commands`` when they are needed.
+"""The root ``splitbrain`` command, which imports the modules in ``commands`` on demand.
 
-Each error becomes one line on stderr and an exit code, never a traceback: Python exits with 1 after an
-uncaught exception, and 1 means *invalid* here.
+Every error is printed as one line on stderr and mapped to an exit code. No exception may escape,
+because Python would then exit with status 1, which means *invalid*.
 """
 
 from __future__ import annotations
@@ -21,19 +21,18 @@ from typing import Any
 import click
 
 import splitbrain
+from splitbrain.commands.completion import COMPLETE_VARIABLE
+from splitbrain.commands.help import COMMAND_GROUPS, CommandGroup
 from splitbrain.commands.output import EXIT_CANNOT, EXIT_USAGE, error_row, explain
 
-_NAMES = (
-    "check", "compare", "demo", "doctor", "drill", "edge", "experiment", "export", "heal", "hunt",
-    "image", "kubernetes", "mark", "new", "prune", "replay", "report", "run", "selftest", "serve",
-    "shrink", "trends", "up",
-)  # fmt: skip
-_MODULES = {name: name for name in _NAMES} | {"list": "listing"}
-"""For each command, its module in ``splitbrain.commands``."""
+_MODULES = {name: name for names in COMMAND_GROUPS.values() for name in names} | {
+    "list": "listing"
+}
+"""Maps each command to its module in ``splitbrain.commands``."""
 
 
 class _LazyCommands(UserDict[str, Any]):
-    """Commands by name.  An entry that is the name of a module is imported when it is read."""
+    """Commands by name. An entry that is a module name is imported on access."""
 
     def __getitem__(self, name: str) -> Any:
         entry = self.data[name]
@@ -43,14 +42,14 @@ class _LazyCommands(UserDict[str, Any]):
 
 
 class _CommandError(Exception):
-    """Wraps an exception of a command, which click would otherwise print itself, and exit with 1."""
+    """Hides a command's exception from click, which would print it and exit with status 1."""
 
     def __init__(self, error: BaseException) -> None:
         super().__init__()
         self.error = error
 
 
-class Group(click.Group):
+class Group(CommandGroup):
     """The root command, which turns every error into one line and an exit code."""
 
     def main(
@@ -61,13 +60,16 @@ class Group(click.Group):
         standalone_mode: bool = True,
         **extra: Any,
     ) -> Any:
-        """Run the command line and end with its exit code.
+        """Run the command line and exit with its exit code.
 
-        Only ``exit_with`` chooses that code: ``sys.exit`` in a plugin is an error, not a verdict.
+        Only ``exit_with`` sets that code. A plugin that calls ``sys.exit`` causes an error, not a
+        verdict.
         """
         run: Callable[[], Any] = partial(
             super().main, args, prog_name, complete_var, standalone_mode=False, **extra
         )
+        if instruction := os.environ.get(COMPLETE_VARIABLE):
+            run = partial(self._complete, instruction)
         if not standalone_mode:
             try:
                 return run()
@@ -78,9 +80,27 @@ class Group(click.Group):
             code = run()
         except _CommandError as command_error:
             code = _print_error(command_error.error, as_json=as_json)
-        except BaseException as error:  # noqa: BLE001 - raised before the command started, by click
+        except BaseException as error:  # noqa: BLE001 - raised by click before the command started
             code = _print_error(error, as_json=as_json)
-        sys.exit(code or 0)  # noqa: TID251 - the only exit of the command line
+        sys.exit(code or 0)  # noqa: TID251 - the only place where the command line exits
+
+    def _complete(self, instruction: str) -> None:
+        """Respond to a request from a shell's completion script."""
+        from splitbrain.commands.shells import respond
+
+        click.echo(respond(self, COMPLETE_VARIABLE, instruction))
+
+    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        """Write the commands under their headings, with all summaries in the same column."""
+        width = max(map(len, _MODULES))
+        for heading, names in COMMAND_GROUPS.items():
+            with formatter.section(heading):
+                formatter.write_dl(
+                    [
+                        (name.ljust(width), self.commands[name].short_help or "")
+                        for name in names
+                    ]
+                )
 
     def invoke(self, ctx: click.Context) -> Any:
         """Run the command."""
@@ -94,19 +114,22 @@ class Group(click.Group):
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
-        """The command; an unknown name is an error that lists similar ones."""
-        if args and not args[0].startswith("-") and self.get_command(ctx, args[0]) is None:
+        """Look up a command, and suggest similar names if it does not exist."""
+        is_unknown = args and not args[0].startswith("-") and args[0] not in self.commands
+        if is_unknown and not ctx.resilient_parsing:
             names = self.list_commands(ctx)
             near = difflib.get_close_matches(args[0], names, n=2)
             hint = (
-                f"did you mean {' or '.join(near)}?" if near else f"known: {', '.join(names)}"
+                f"did you mean {' or '.join(near)}?"
+                if near
+                else f"choose from {', '.join(names)}"
             )
-            ctx.fail(f"no command {args[0]!r}; {hint}")
+            ctx.fail(f"unknown command {args[0]!r}; {hint}")
         return super().resolve_command(ctx, args)
 
 
 def _print_error(error: BaseException, *, as_json: bool) -> int:
-    """Print the error that ended a command, unless the output is closed; return the exit code."""
+    """Print the error that ended a command, unless stdout is closed. Return the exit code."""
     try:
         if isinstance(error, click.exceptions.NoArgsIsHelpError):
             error.show()
@@ -119,7 +142,7 @@ def _print_error(error: BaseException, *, as_json: bool) -> int:
         click.echo(f"splitbrain: {message}", err=True)
         return code
     except BrokenPipeError:
-        # Python flushes its buffers at exit, and this must not fail either.
+        # Python flushes both streams at exit. Redirect them so that the flush cannot fail.
         for stream in (sys.stdout, sys.stderr):
             with contextlib.suppress(OSError, ValueError):
                 os.dup2(os.open(os.devnull, os.O_WRONLY), stream.fileno())
@@ -127,9 +150,9 @@ def _print_error(error: BaseException, *, as_json: bool) -> int:
 
 
 def _is_output_closed(error: BaseException) -> bool:
-    """Whether the error means that the reader of the output has closed it.
+    """Return whether the error was caused by the reader closing stdout.
 
-    While click parses arguments, it turns that error into a SystemExit.
+    If that happens during argument parsing, click converts the error to a SystemExit.
     """
     if isinstance(error, SystemExit):
         error = error.__context__ or error
@@ -146,8 +169,17 @@ def _is_output_closed(error: BaseException) -> bool:
 @click.group(
     cls=Group,
     commands=_LazyCommands(_MODULES),
+    examples=(
+        "splitbrain demo",
+        "splitbrain run register --on sim --nemesis partition --time-limit 20",
+        "splitbrain run --help",
+    ),
     context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100},
 )
 @click.version_option(splitbrain.__version__, prog_name="splitbrain")
 def main() -> None:
-    """Does a distributed system keep its promises when networks split and nodes die?"""
+    """Test whether a distributed system keeps its guarantees under faults.
+
+    splitbrain runs clients against a cluster while it partitions the network, kills nodes and skews
+    clocks, then checks the recorded history for consistency violations.
+    """

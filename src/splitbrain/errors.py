@@ -1,30 +1,31 @@
-"""The exceptions of splitbrain, and functions that describe any exception in one line.
+"""splitbrain's exceptions, and functions that describe any exception in one line.
 
     SplitbrainError
-    ├── RequestError        (exit 2)  the request is malformed, and the caller has to correct it
-    │   ├── UnknownName               there is no workload, fault, system ... of that name
+    ├── RequestError        (exit 2)  the request is invalid, and the caller must correct it
+    │   ├── UnknownName               no workload, fault, system or option has that name
     │   ├── MalformedFile             a file does not have the expected format
-    │   ├── BadOperation              an operation of a history cannot be checked
-    │   ├── PluginError               a file given by --load has a mistake
+    │   ├── BadOperation              an operation in a history cannot be checked
+    │   ├── PluginError               a file passed to --load contains an error
     │   └── NewerStore                a run directory was written by a newer version
-    ├── CannotError         (exit 4)  the request is well-formed, but impossible here
+    ├── CannotError         (exit 4)  the request is valid, but cannot run on this machine
     │   ├── Unsupported               the substrate does not support a fault or feature
     │   │   └── NotInstalled          a program or package that a system needs is missing
     │   ├── NodeFailed                a node did not start
-    │   └── HostError                 a port is taken, a disk is full, a permission is missing
+    │   └── HostError                 a port is in use, a disk is full, or permission is denied
     └── HarnessError        (exit 4)  the harness or a plugin broke its contract
-        └── ReplyTooDeep    (exit 2)  a client or node program printed JSON that is nested too deeply
+        └── ReplyTooDeep    (exit 2)  a client or node program printed too deeply nested JSON
 
-    Definite                          raised by a client: the operation certainly did not happen
-    └── Undecodable                   it also returned stored data that is not a value: an anomaly
-    Undetermined                      raised by a client: the operation may have happened, or still may
+    Definite                          raised by a client: the operation definitely did not happen
+    └── Undecodable                   the system returned corrupt data, which is an anomaly
+    Undetermined                      raised by a client: the operation's outcome is unknown
     NodeHalted                        raised in a node that has reached an armed fail point
 
-The message of a ``SplitbrainError`` is one line that states what is wrong, where, and how to correct
-it.  The command line prints it unchanged and exits with ``exit_code``.  Any other exception that ends a
-command is described by ``report_unexpected``, and the exit code is 4.
+The message of a ``SplitbrainError`` is one line that states what is wrong, where, and how to
+correct it. The command line prints it unchanged and exits with ``exit_code``. Any other exception
+that ends a command is described by ``report_unexpected``, and the exit code is 4.
 
-This module imports only the standard library, because it also has to report a broken installation.
+This module imports only the standard library, because it must be able to report a broken
+installation.
 """
 
 from __future__ import annotations
@@ -49,32 +50,32 @@ _PLUGIN_TABLES = {
     "model": "MODELS",
     "option": "OPTIONS",
 }
-"""The tables in which a plugin file declares its entries, by kind."""
+"""For each kind of plugin, the table in which a plugin file declares it."""
 
 
 class SplitbrainError(Exception):
-    """Base of all errors that are reported to the user as one line."""
+    """Base class of the errors that are reported to the user as one line."""
 
     exit_code = 4
 
     @property
     def with_notes(self) -> str:
-        """The message, with what was noted on the error, such as the run directory."""
+        """The message, followed by the exception's notes, such as the run directory."""
         return "\n".join(
             [str(self), *(f"    {note}" for note in getattr(self, "__notes__", ()))]
         )
 
 
 class RequestError(SplitbrainError):
-    """The request is malformed; nothing was started."""
+    """The request is invalid. Nothing was started."""
 
     exit_code = 2
 
 
 class UnknownName(RequestError):
-    """A name that is not in the catalog, with the most similar ones that are.
+    """A name is not in the catalog. The message suggests similar names.
 
-    ``loaded`` is for names that a plugin may define: the plugin files that were loaded.
+    Pass ``loaded``, the plugin files that were loaded, if a plugin could define the name.
     """
 
     def __init__(
@@ -85,15 +86,15 @@ class UnknownName(RequestError):
         hint = (
             f"did you mean {' or '.join(near_names)}?"
             if near_names
-            else f"known: {', '.join(names)}"
+            else f"choose from {', '.join(names) or '(none available)'}"
         )
         is_misspelt = difflib.get_close_matches(name, names, n=1, cutoff=0.8)
         if loaded is not None and not is_misspelt:
-            plugin_hint = f"{'' if near_names else '.'} If it is your own, "
+            plugin_hint = f"{'' if near_names else '.'} If a plugin defines it, "
             if not loaded:
-                hint += f"{plugin_hint}name its file: --load FILE.py"
+                hint += f"{plugin_hint}load the plugin with --load FILE.py"
             elif kind in _PLUGIN_TABLES:
-                hint += f"{plugin_hint}{_PLUGIN_TABLES[kind]} of its file has to name it"
+                hint += f"{plugin_hint}add it to the plugin's {_PLUGIN_TABLES[kind]} table"
         super().__init__(f"unknown {kind} {name!r}; {hint}")
         self.kind = kind
         self.name = name
@@ -101,7 +102,7 @@ class UnknownName(RequestError):
 
 
 class MalformedFile(RequestError):
-    """A file whose content is not in the expected format."""
+    """A file's content is not in the expected format."""
 
     def __init__(self, path: object, line: int | None, problem: str) -> None:
         location = str(path) if line is None else f"{path}:{line}"
@@ -112,7 +113,7 @@ class MalformedFile(RequestError):
 
 
 class BadOperation(RequestError):
-    """An operation of a history that cannot be checked; ``op`` is its event."""
+    """An operation in a history cannot be checked. ``op`` is the offending event."""
 
     def __init__(self, op: Any, problem: str) -> None:
         super().__init__(f"event {op.index}: {problem}")
@@ -121,7 +122,7 @@ class BadOperation(RequestError):
 
 
 class PluginError(RequestError):
-    """A plugin file given by ``--load`` has a mistake; the message names the file and line."""
+    """A plugin file passed to ``--load`` contains an error. The message names the file and line."""
 
     def __init__(self, path: object, line: int | None, problem: str) -> None:
         location = str(path) if line is None else f"{path}:{line}"
@@ -131,26 +132,26 @@ class PluginError(RequestError):
 
 
 class NewerStore(RequestError):
-    """A run directory whose format is newer than this program."""
+    """A run directory uses a format that is newer than this version of splitbrain."""
 
 
 class CannotError(SplitbrainError):
-    """The request is well-formed, but cannot be done here."""
+    """The request is valid, but cannot be carried out on this machine."""
 
 
 class Unsupported(CannotError):
-    """The substrate does not support something; the message states what would make it possible."""
+    """The substrate does not support a feature. The message explains how to get it."""
 
 
 class NotInstalled(Unsupported):
-    """A program or package that a system needs is missing; the message has the command to install it.
+    """A program or package that a system needs is missing. The message shows how to install it.
 
     If ``System.validate`` raises this, a drill skips the scenario and continues with the others.
     """
 
 
 class NodeFailed(CannotError):
-    """A node did not start, or ended before it was ready; contains the end of its log."""
+    """A node failed to start, or exited before it was ready. Includes the end of its log."""
 
     def __init__(self, node: str, problem: str, log_tail: Sequence[str] = ()) -> None:
         tail = "".join(f"\n    {line}" for line in log_tail)
@@ -160,15 +161,15 @@ class NodeFailed(CannotError):
 
 
 class HostError(CannotError):
-    """A resource of this machine is unavailable, such as a port, disk space or a permission."""
+    """A resource on this machine is unavailable, such as a port, disk space or a permission."""
 
 
 class HarnessError(SplitbrainError):
-    """The harness or a plugin broke its contract; the history so far is kept."""
+    """The harness or a plugin broke its contract. The history recorded so far is kept."""
 
 
 class ReplyTooDeep(HarnessError):
-    """A program's JSON is nested too deeply.  The run ends, with the exit code of malformed input."""
+    """A program printed too deeply nested JSON. The run ends as it would for malformed input."""
 
     exit_code = 2
 
@@ -176,8 +177,8 @@ class ReplyTooDeep(HarnessError):
 # --- outcomes of operations and nodes -----------------------------------------------------------
 
 
-class _Untold:
-    """The type of ``UNTOLD``, which is false, so that ``error.observed or ...`` works."""
+class _NotReported:
+    """The type of ``UNTOLD``. It is falsy, so that ``error.observed or ...`` works."""
 
     __slots__ = ()
 
@@ -191,37 +192,39 @@ class _Untold:
         return "UNTOLD"
 
 
-UNTOLD: Final = _Untold()
-"""The value of ``Definite.observed`` if a refusal said nothing about the state.
+UNTOLD: Final = _NotReported()
+"""The value of ``Definite.observed`` when the system did not report the current value.
 
-None would mean that there was no value.
+This differs from None, which means that the system reported the value as absent.
 """
 
 
 class Definite(Exception):
-    """Raised by a client: the operation certainly did not and will not happen (-> ``fail``).
+    """Raised by a client when the operation did not and will not take effect (``fail``).
 
-    ``code`` is a short fixed identifier such as ``cas-mismatch`` or ``no-leader``; a workload lists
-    the codes that count as answers.  ``observed`` is the value that the refusal reported, or None if
-    it reported that there is none.  Without it, a ``cas-mismatch`` says only that the value was
-    another one.
+    ``code`` is a short fixed identifier such as ``cas-mismatch`` or ``no-leader``. Each workload
+    lists the codes that count as regular responses.
+
+    ``observed`` is the current value that the system reported with the failure, or None if it
+    reported that there is no value. Without ``observed``, a ``cas-mismatch`` only shows that the
+    value differed from the expected one.
     """
 
     def __init__(self, code: str, detail: str = "", *, observed: object = UNTOLD) -> None:
         super().__init__(f"{code}: {detail}" if detail else code)
         self.code = code
         self.detail = detail
-        # For other refusals it has always been None by default, and callers may rely on that.
+        # For other codes the default is None, which callers may rely on.
         self.observed = None if observed is UNTOLD and code != "cas-mismatch" else observed
 
 
 class Undecodable(Definite):
-    r"""Raised by a client if the system returned stored data that cannot be a value.
+    r"""Raised by a client when the system returns stored data that is not a valid value.
 
-    Examples are bytes that are not JSON, or a number where clients write lists only.  This is no
-    outage: the system answered with data that no client has written, so each case is reported as an
-    anomaly, with the data as ``seen``.  Raise it only for reads, or for comparisons that changed
-    nothing, as the operation counts as failed.
+    Examples are bytes that are not JSON, or a number where clients only write lists. The system has
+    returned data that no client wrote, so each occurrence is reported as an anomaly, with the data
+    in its ``seen`` field. The operation counts as failed, so raise this only for reads, or for
+    comparisons that changed nothing.
 
     >>> Undecodable(b'[1, 2', key="x")
     Undecodable('undecodable: key x holds [1, 2')
@@ -238,13 +241,13 @@ class Undecodable(Definite):
 
     @property
     def ext(self) -> dict[str, Any]:
-        """The entry for ``ext`` of the operation in the history."""
+        """The data to store in the operation's ``ext`` field in the history."""
         details = {"seen": self.seen, **({"key": self.key} if self.key else {})}
         return {"undecodable": details}
 
 
 def _value_text(value: object, length_max: int) -> str:
-    """Printable bytes as text, others in hexadecimal digits; any other value as its ``repr``."""
+    """Format bytes as text if printable and in hex otherwise, and other values with ``repr``."""
     if isinstance(value, bytes | bytearray | memoryview):
         data = bytes(value)
         try:
@@ -260,7 +263,7 @@ def _value_text(value: object, length_max: int) -> str:
 
 
 class Undetermined(Exception):
-    """Raised by a client: the operation may have happened, or may happen yet (-> ``info``)."""
+    """Raised by a client when the operation may have taken effect, or still might (``info``)."""
 
     def __init__(self, code: str, detail: str = "") -> None:
         super().__init__(f"{code}: {detail}" if detail else code)
@@ -269,29 +272,29 @@ class Undetermined(Exception):
 
 
 class NodeHalted(SystemExit):
-    """A node has reached an armed fail point, and ends there as if killed; this is not a crash.
+    """Stops a node at an armed fail point, as if it were killed. This does not count as a crash.
 
-    It is not an ``Exception``, so that no handler in the node treats it as an error.
+    It does not derive from ``Exception``, so that the node's error handlers do not catch it.
     """
 
 
-# --- locating a mistake in the user's code ------------------------------------------------------
+# --- locating a bug in the user's code ----------------------------------------------------------
 
 _PACKAGE_DIRECTORY = str(Path(__file__).parent)
 _STANDARD_LIBRARY = str(Path(os.__file__).parent) + os.sep
 _INSTALLED_PACKAGE = re.compile(r"[/\\](?:site|dist)-packages[/\\]")
 _ENVIRONMENT_ERRORS = (OSError, EOFError, MemoryError, UnicodeDecodeError)
 _GENERIC_ERRORS = (Exception, RuntimeError, AssertionError)
-"""Clients raise these also because of an unexpected response, so they do not prove a mistake."""
+"""Clients also raise these for unexpected responses, so they do not prove a bug in the client."""
 _DB_API_MISTAKES = frozenset({"ProgrammingError", "DataError", "NotSupportedError"})
-"""Names of PEP 249 for errors that the author of a statement has made."""
+"""The PEP 249 exceptions that indicate an error in the SQL statement itself."""
 _MISTAKE_LENGTH_MAX = 400
 
 
 def describe_origin(thing: object) -> str:
-    """The name of an object's class (or of a function), with file and line if it is not splitbrain's.
+    """Return the name of a function or an object's class, with its location if it is user code.
 
-    For a wrapper of splitbrain, which has the wrapped object as ``inner``, the innermost object counts.
+    splitbrain's own wrappers, which keep the wrapped object in ``inner``, are unwrapped first.
 
     >>> from splitbrain.history.op import Op
     >>> describe_origin(Op(process=0, type="invoke", f="read"))
@@ -312,12 +315,12 @@ def describe_origin(thing: object) -> str:
         return name
     try:
         return f"{name} ({file}:{inspect.getsourcelines(definition)[1]})"
-    except (OSError, TypeError):  # its source cannot be read
+    except (OSError, TypeError):  # the source is not available
         return f"{name} ({file})"
 
 
 def error_with_origin(error: BaseException) -> str:
-    """``KeyError: 'valeu' in client.invoke``: with the module and function that raised it."""
+    """Describe an error and where it was raised: ``KeyError: 'valeu' in client.invoke``."""
     text = f"{type(error).__name__}: {error}".removesuffix(": ")
     trace = error.__traceback__
     while trace is not None and trace.tb_next is not None:
@@ -329,10 +332,11 @@ def error_with_origin(error: BaseException) -> str:
 
 
 def mistake_in(exc: BaseException) -> str | None:
-    """``file.py:18: KeyError: 'valeu'`` if the exception shows a mistake in a user's file, else None.
+    """Return ``file.py:18: KeyError: 'valeu'`` if a bug in user code caused the exception, else None.
 
-    If a client raised ``Definite`` or ``Undetermined`` because of another exception, that one counts,
-    unless the client raised ``from None``.  Classes that are not built in are named with their module.
+    If a client raised ``Definite`` or ``Undetermined`` while handling another exception, the
+    original exception is examined, unless the client used ``from None``. Exception classes that are
+    not built in are qualified with their module.
     """
     while isinstance(exc, Definite | Undetermined):
         cause = exc.__cause__ or (None if exc.__suppress_context__ else exc.__context__)
@@ -352,7 +356,7 @@ def mistake_in(exc: BaseException) -> str | None:
 
 
 def _user_location(exc: BaseException) -> str | None:
-    """The innermost line in a user's file; else the definition of the user's class that was called."""
+    """Return the innermost line of user code, or else the location of the user class involved."""
     location, frames, trace = None, [], exc.__traceback__
     while trace is not None:
         frames.append(trace.tb_frame)
@@ -365,14 +369,15 @@ def _user_location(exc: BaseException) -> str | None:
     objects: Iterable[object] = ()
     if isinstance(exc, AttributeError):
         objects = (exc.obj,)
-    elif isinstance(exc, TypeError) and " argument" in str(exc):  # of a method or its session
+    # A call with the wrong arguments
+    elif isinstance(exc, TypeError) and " argument" in str(exc):
         objects = (value for frame in reversed(frames) for value in frame.f_locals.values())
     classes = dict.fromkeys(type(getattr(value, "__self__", value)) for value in objects)
     return next((location for class_ in classes if (location := _class_location(class_))), None)
 
 
 def _class_location(class_: type) -> str | None:
-    """``client.py:8`` for a class in a user's file, else None."""
+    """Return ``client.py:8`` for a class defined in a user's file, or None for other classes."""
     import inspect
 
     file = getattr(sys.modules.get(class_.__module__), "__file__", None)
@@ -380,12 +385,12 @@ def _class_location(class_: type) -> str | None:
         return None
     try:
         return f"{Path(file).name}:{inspect.getsourcelines(class_)[1]}"
-    except (OSError, TypeError):  # its source cannot be read
+    except (OSError, TypeError):  # the source is not available
         return None
 
 
 def is_user_file(file: str) -> bool:
-    """Whether a file belongs neither to splitbrain, nor to Python, nor to an installed package."""
+    """Return whether a file is outside splitbrain, the standard library and installed packages."""
     return not file.startswith(
         (_PACKAGE_DIRECTORY + os.sep, _STANDARD_LIBRARY, "<")
     ) and not _INSTALLED_PACKAGE.search(file)
@@ -405,28 +410,33 @@ def report_unexpected(error: BaseException) -> str:
     message = " ".join(str(error).split())
     kind = type(error).__name__
     return (
-        f"unforeseen {kind}{location}: {message}; {_remedy(error)} ({_save_traceback(error)})"
+        f"unexpected {kind}{location}: {message}; {_remedy(error)} ({_save_traceback(error)})"
     )
 
 
 def _remedy(error: BaseException) -> str:
     if isinstance(error, ImportError):
-        return "something is not installed as it should be: python -m pip check tells more"
+        return "the installation may be broken; run python -m pip check"
     if isinstance(error, MemoryError):
-        return "the machine's memory did not suffice: fewer operations need less"
+        return (
+            "the machine ran out of memory, so no verdict was produced; try a test with "
+            "fewer operations"
+        )
     if isinstance(error, OSError):
-        return "this machine did not let it be done, which is no verdict"
+        return "a system call failed, so no verdict was produced"
     if isinstance(error, SystemExit):
-        return "a plug-in wanted to end the program, which is no verdict: let it raise an error"
-    return "this is a mistake of splitbrain or of a plug-in, not a verdict"
+        return (
+            "a plugin called sys.exit(), so no verdict was produced; raise an exception instead"
+        )
+    return "this is a bug in splitbrain or in a plugin, and no verdict was produced"
 
 
 def _save_traceback(error: BaseException) -> str:
-    """Print the traceback or write it to the log; return a text that says where it is."""
+    """Print the traceback or append it to the log. Return a phrase that says where to find it."""
     if os.environ.get(TRACEBACK):
         with contextlib.suppress(OSError):
             traceback.print_exception(error)
-        return "its traceback stands above"
+        return "see the traceback above"
     state = os.environ.get("XDG_STATE_HOME") or os.path.expanduser("~/.local/state")
     log = Path(state, "splitbrain", "errors.log")
     try:
@@ -436,5 +446,5 @@ def _save_traceback(error: BaseException) -> str:
             file.write(f"{datetime.now(UTC):%Y-%m-%dT%H:%M:%SZ} {sys.argv}\n")
             traceback.print_exception(error, file=file)
     except OSError:
-        return f"{TRACEBACK}=1 shows its traceback"
-    return f"traceback at the end of {log}"
+        return f"set {TRACEBACK}=1 to see the traceback"
+    return f"see the traceback at the end of {log}"

@@ -1,24 +1,27 @@
-"""A pytest plug-in: a test declares workload, system, faults and the expected verdict.
+"""The pytest plugin. A test declares a workload, a system, faults and the expected verdict.
 
     @pytest.mark.splitbrain("register", nemesis="partition,kill", time_limit=20)
     def test_no_write_is_lost(splitbrain):
         assert splitbrain.valid
 
-The arguments of the marker are the settings of ``splitbrain run``; by default the test is simulated.  A
-failure prints the verdict, the seed, the commands that repeat the run, and the path of the report.
+The marker takes the settings of ``splitbrain run``, but tests are simulated by default. A failure
+prints the verdict, the seed, the commands that repeat the run, and the path of the report.
 
-Only this file is imported until a test requests a run, so other test suites do not become slower.
+The rest of splitbrain is imported only when a test requests a run, so the plugin does not slow down
+other test suites.
 
-**Seeds.**  A session draws one base seed and prints it.  The seed of a run is derived from it and from
-the test's id, so it depends neither on the order of tests nor on the number of xdist workers.
+**Seeds.** Each session chooses a random base seed and prints it. A run's seed is derived from the
+base seed and the test's ID, so it does not depend on the order of tests or on the number of xdist
+workers.
 
-**Outcomes.**  A run that is not possible on this machine is skipped, with the reason.  A malformed
-request, a node that does not start or a broken plug-in is an error.  Without ``expect`` the test itself
-checks the verdict; if it never reads it, the verdict must be valid.
+**Outcomes.** A run that this machine does not support is skipped, with the reason. An invalid
+request, a node that fails to start or a broken plugin is an error. Without ``expect``, the test is
+responsible for checking the verdict. If the test never reads the verdict, it must be valid.
 """
 
 from __future__ import annotations
 
+import argparse
 import hashlib
 import os
 import secrets
@@ -47,61 +50,68 @@ _OUTCOMES: Final = ("fail", "skip")
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    """The options of ``pytest --help``."""
-    group = parser.getgroup("splitbrain", "tests of distributed systems")
+    """Register the plugin's command-line options and ini settings."""
+    group = parser.getgroup("splitbrain", "distributed systems testing")
     group.addoption(
-        "--splitbrain-on", metavar="SUBSTRATE", help="run all on sim, local, docker or ssh"
+        "--splitbrain-on",
+        metavar="SUBSTRATE",
+        help="run every test on this substrate: sim, local, netns, docker or ssh",
     )
     group.addoption(
         "--splitbrain-seed",
         metavar="N",
         type=int,
-        help="the seed of every run, as a failure printed it",
+        help="use this seed for every run, for example to reproduce a failure",
     )
     group.addoption(
         "--splitbrain-base-seed",
         metavar="N",
         type=int,
-        help="what seeds follow from, as a session printed it (default: drawn)",
+        help="derive each run's seed from N, to repeat a whole session (default: random)",
     )
     group.addoption(
-        "--splitbrain-store",
+        "--splitbrain-results-dir",
         metavar="DIR",
-        help="where run directories are made (default: ini splitbrain_store, else store)",
+        help="directory in which runs are stored (default: the splitbrain_results_dir ini "
+        "setting, or store)",
     )
+    group.addoption("--splitbrain-store", dest="splitbrain_results_dir", help=argparse.SUPPRESS)
     group.addoption(
         "--splitbrain-repeat",
         metavar="N",
         type=int,
         default=1,
-        help="each test N times, each time by another seed",
+        help="run each test N times with different seeds (default: 1)",
     )
     group.addoption(
         "--splitbrain-unknown",
         choices=_OUTCOMES,
         default="fail",
-        help="what an unknown verdict is where valid was expected (default: fail)",
+        help="how to report an unknown verdict when valid was expected (default: fail)",
     )
     group.addoption(
         "--splitbrain-unsupported",
         choices=_OUTCOMES,
         default="skip",
-        help="what a run is that is not possible here (default: skip)",
+        help="how to report a test that this machine does not support (default: skip)",
     )
-    parser.addini("splitbrain_store", "where run directories are made", default="store")
+    parser.addini(
+        "splitbrain_results_dir", "directory in which runs are stored (default: store)"
+    )
+    parser.addini("splitbrain_store", "older name of splitbrain_results_dir", default="store")
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Register the marker, and choose the base seed; xdist's workers get that of the controller."""
+    """Register the marker and choose the base seed. xdist workers use the controller's seed."""
     arguments = "workload, ..."
-    if config.getoption("markers"):  # only --markers prints them, so only it needs the import
+    if config.getoption("markers"):  # avoid the slow import unless the arguments are printed
         from splitbrain.runner.request import ARGUMENTS
 
         arguments = ", ".join(["workload", "*", *list(ARGUMENTS)[1:], "expect"])
     config.addinivalue_line(
         "markers",
-        f"splitbrain({arguments}): run a distributed system under faults; the fixture splitbrain is "
-        "the finished run",
+        f"splitbrain({arguments}): test a distributed system under faults; the splitbrain "
+        "fixture holds the result",
     )
     if config.getoption("--splitbrain-repeat") < 1:
         raise pytest.UsageError("--splitbrain-repeat must be at least 1")
@@ -115,13 +125,13 @@ def pytest_configure(config: pytest.Config) -> None:
 
 @pytest.hookimpl(optionalhook=True)
 def pytest_configure_node(node: Any) -> None:
-    """Send the base seed to a worker of xdist."""
+    """Send the base seed to an xdist worker."""
     node.workerinput[_BASE_SEED] = node.config.stash[_BASE_SEED_KEY]
 
 
 def pytest_report_header(config: pytest.Config) -> str | None:
-    """The base seed; with xdist it is printed even if no test needs it."""
-    names = ("on", "seed", "base-seed", "store")
+    """Show the base seed if a plugin option was given, or if xdist is in use."""
+    names = ("on", "seed", "base-seed", "results-dir")
     has_options = any(config.getoption(f"--splitbrain-{name}") is not None for name in names)
     has_workers = getattr(config.option, "numprocesses", None)
     return _base_seed_line(config) if has_options or has_workers else None
@@ -130,7 +140,7 @@ def pytest_report_header(config: pytest.Config) -> str | None:
 def pytest_report_collectionfinish(
     config: pytest.Config, items: list[pytest.Item]
 ) -> str | None:
-    """The base seed, if a test needs it and the header did not show it."""
+    """Show the base seed if a collected test needs it and the header did not show it."""
     if pytest_report_header(config) is not None:
         return None
     names = {name for item in items for name in getattr(item, "fixturenames", ())}
@@ -142,20 +152,20 @@ def _base_seed_line(config: pytest.Config) -> str:
     if fixed_seed is not None:
         return f"splitbrain: seed {fixed_seed} for every run"
     base_seed = config.stash[_BASE_SEED_KEY]
-    return f"splitbrain: base seed {base_seed} (again: --splitbrain-base-seed {base_seed})"
+    return f"splitbrain: base seed {base_seed} (repeat with --splitbrain-base-seed {base_seed})"
 
 
 # --- collection ---------------------------------------------------------------------------------
 
 
 def pytest_pycollect_makeitem(obj: object) -> list[pytest.Item] | None:
-    """Do not collect classes such as ``TestSpec`` and ``Testbed`` that a test module imports."""
+    """Skip classes such as ``TestSpec`` and ``Testbed`` when a test module imports them."""
     is_splitbrain_class = isinstance(obj, type) and obj.__module__.startswith("splitbrain.")
     return [] if is_splitbrain_class else None
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
-    """A marked test always gets the fixture; ``--splitbrain-repeat`` repeats it."""
+    """Add the fixture to every marked test, and parametrize for ``--splitbrain-repeat``."""
     is_marked = metafunc.definition.get_closest_marker("splitbrain") is not None
     if is_marked and "splitbrain" not in metafunc.fixturenames:
         metafunc.fixturenames.append("splitbrain")
@@ -168,7 +178,7 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
 
 @pytest.fixture
 def splitbrain_repetition(request: pytest.FixtureRequest) -> int:
-    """Which of several runs of a test this is, from 0."""
+    """The index of this repetition of the test, starting at 0."""
     number: int = getattr(request, "param", 0)
     return number
 
@@ -177,22 +187,22 @@ def splitbrain_repetition(request: pytest.FixtureRequest) -> int:
 
 
 class Runner:
-    """Runs tests for one test function: the fixture ``splitbrain_run``."""
+    """The ``splitbrain_run`` fixture, which starts runs on behalf of one test function."""
 
     def __init__(self, item: pytest.Item) -> None:
         self._item = item
         self._results = item.stash.setdefault(_RESULTS_KEY, [])
 
     def __call__(self, workload: Any = None, /, **settings: Any) -> WatchedResult:
-        """Run a test, and return its result, whatever the verdict is.
+        """Run a test and return its result, regardless of the verdict.
 
         Args:
-            workload: as in ``splitbrain run WORKLOAD``.
-            **settings: as for the marker, except ``expect``.
+            workload: the workload, as in ``splitbrain run WORKLOAD``.
+            **settings: the arguments of the marker, except ``expect``.
 
         Raises:
-            Skipped: the test is not possible here.
-            Failed: the request is malformed, or the harness or a plug-in broke.
+            Skipped: this machine does not support the test.
+            Failed: the request is invalid, or the harness or a plugin failed.
         """
         __tracebackhide__ = True
         if workload is not None:
@@ -208,12 +218,12 @@ class Runner:
         substrate = self._item.config.getoption("--splitbrain-on")
         words = words if substrate is None else {**words, "on": substrate}
         test_directory = self._item.path.parent
-        seed, store = self._seed(words.get("seed")), self._store()
+        seed, store = self._seed(words.get("seed")), self._results_dir()
         try:
             result = run_trial(words, store=store, seed=seed, beside=test_directory)
         except SplitbrainError as error:
             problem = error
-        except (Exception, SystemExit) as error:  # noqa: BLE001 - not a verdict, not the test's error
+        except (Exception, SystemExit) as error:  # noqa: BLE001 - report it as splitbrain's error
             pytest.fail(f"splitbrain: {report_unexpected(error)}", pytrace=False)
         else:
             self._results.append(result)
@@ -232,15 +242,16 @@ class Runner:
             pytest.skip(f"splitbrain: {problem}")
         pytest.fail(f"splitbrain: {problem.with_notes}", pytrace=False)
 
-    def _store(self) -> Path:
+    def _results_dir(self) -> Path:
         config = self._item.config
-        store = config.getoption("--splitbrain-store")
-        if store is not None:
-            return Path(config.invocation_params.dir, store)
-        return Path(config.rootpath, config.getini("splitbrain_store"))
+        directory = config.getoption("--splitbrain-results-dir")
+        if directory is not None:
+            return Path(config.invocation_params.dir, directory)
+        directory = config.getini("splitbrain_results_dir") or config.getini("splitbrain_store")
+        return Path(config.rootpath, directory)
 
     def _seed(self, test_seed: Any) -> int:
-        """The seed of the session, else of this test, else one derived from the test's id."""
+        """Return ``--splitbrain-seed``, the test's own seed, or a seed derived from the test's ID."""
         repetition = _repetition(self._item)
         fixed_seed = self._item.config.getoption("--splitbrain-seed")
         if fixed_seed is None:
@@ -248,7 +259,8 @@ class Runner:
         if fixed_seed is not None:
             if isinstance(fixed_seed, bool) or not isinstance(fixed_seed, int):
                 pytest.fail(
-                    f"splitbrain: seed={fixed_seed!r}: a whole number is needed", pytrace=False
+                    f"splitbrain: invalid value {fixed_seed!r} for seed: expected an integer",
+                    pytrace=False,
                 )
             return fixed_seed + repetition
         base_seed = self._item.config.stash[_BASE_SEED_KEY]
@@ -263,7 +275,7 @@ def _repetition(item: pytest.Item) -> int:
 
 
 def _stable_id(item: pytest.Item) -> str:
-    """The test's id without the parameter that ``--splitbrain-repeat`` has added."""
+    """Return the test's ID without the parameter that ``--splitbrain-repeat`` adds."""
     if item.config.getoption("--splitbrain-repeat") == 1 or not hasattr(item, "callspec"):
         return item.nodeid
     repetition_id = f"repeat-{_repetition(item) + 1}"
@@ -276,36 +288,39 @@ def _stable_id(item: pytest.Item) -> str:
 
 @pytest.fixture
 def splitbrain_run(request: pytest.FixtureRequest) -> Runner:
-    """``splitbrain_run("register", nemesis="partition")`` runs a test and gives the finished run."""
+    """A function that runs a test: ``splitbrain_run("register", nemesis="partition")``."""
     return Runner(request.node)
 
 
 @pytest.fixture
 def splitbrain(request: pytest.FixtureRequest) -> WatchedResult:
-    """The finished run of the marker ``@pytest.mark.splitbrain(...)``."""
+    """The result of the run that ``@pytest.mark.splitbrain(...)`` describes."""
     settings, expect = _marker_settings(request.node), _expected_verdict(request.node)
     settings.pop("expect", None)
     result = Runner(request.node).run(settings)
     skips = request.config.getoption("--splitbrain-unknown") == "skip"
     if skips and result.finished.verdict == "unknown" and expect in (None, "valid"):
-        pytest.skip(f"splitbrain: {result.sentence} (seed {result.seed}, {result.report})")
+        pytest.skip(f"splitbrain: {result}\nreport  {result.report}")
     return result
 
 
 def _marker_settings(item: pytest.Item) -> dict[str, Any]:
-    """The arguments of all markers; a function's override its class's, and those its module's."""
+    """Merge the markers' arguments. A function overrides its class, and a class its module."""
     settings: dict[str, Any] = {}
     markers = list(item.iter_markers("splitbrain"))
     if not markers:
         pytest.fail(
-            "splitbrain: the fixture splitbrain is the run of a marker; write "
-            '@pytest.mark.splitbrain("register", ...) above this test, or take splitbrain_run',
+            "splitbrain: the splitbrain fixture requires a marker; add "
+            '@pytest.mark.splitbrain("register", ...) to this test, or use the '
+            "splitbrain_run fixture",
             pytrace=False,
         )
     for marker in reversed(markers):
         if len(marker.args) > 1:
             pytest.fail(
-                "splitbrain: the marker takes one workload, and all else by name", pytrace=False
+                "splitbrain: the marker takes only the workload as a positional argument; "
+                "pass the other settings as keyword arguments",
+                pytrace=False,
             )
         settings |= {**({"workload": marker.args[0]} if marker.args else {}), **marker.kwargs}
     return settings
@@ -315,17 +330,22 @@ def _expected_verdict(item: pytest.Item) -> str | None:
     expect: str | None = _marker_settings(item).get("expect")
     if expect is not None and expect not in _EXPECT_VALUES:
         pytest.fail(
-            f"splitbrain: expect={expect!r}: {', '.join(_EXPECT_VALUES)}", pytrace=False
+            f"splitbrain: invalid value {expect!r} for expect: expected one of "
+            f"{', '.join(_EXPECT_VALUES)}",
+            pytrace=False,
         )
     return expect
 
 
-# --- what must hold -----------------------------------------------------------------------------
+# --- checking the verdict -----------------------------------------------------------------------
 
 
 @pytest.hookimpl(wrapper=True)
 def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> Generator[None, Any, Any]:
-    """Check the expected verdict before the test; without one, after a test that did not read it."""
+    """Check ``expect`` before the test body.
+
+    Without it, require valid if the body ignored the verdict.
+    """
     if "splitbrain" not in pyfuncitem.funcargs or not pyfuncitem.stash.get(_RESULTS_KEY, None):
         return (yield)
     result = cast("WatchedResult", pyfuncitem.funcargs["splitbrain"])
@@ -341,20 +361,20 @@ def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> Generator[None, Any, Any]
 def _require_verdict(result: WatchedResult, expect: str) -> None:
     if result.finished.verdict != expect:
         prefix = "" if expect == "valid" else f"expected {expect}, got "
-        pytest.fail(f"{prefix}{result.sentence}", pytrace=False)
+        pytest.fail(f"{prefix}{result}", pytrace=False)
 
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_makereport(
     item: pytest.Item, call: pytest.CallInfo[None]
 ) -> Generator[None, pytest.TestReport, pytest.TestReport]:
-    """Add the commands that repeat the run to the report of a failure."""
+    """Add the verdict and the commands that repeat the run to a failure report."""
     report = yield
     if report.failed and call.when in ("setup", "call"):
         for result in item.stash.get(_RESULTS_KEY, []):
             lines = _repeat_lines(item, result)
-            if result.sentence not in report.longreprtext:
-                lines.insert(0, result.sentence)
+            if str(result) not in report.longreprtext:
+                lines.insert(0, str(result))
             report.sections.append(("splitbrain", "\n".join(lines)))
     return report
 
@@ -366,14 +386,14 @@ def _repeat_lines(item: pytest.Item, result: WatchedResult) -> list[str]:
     substrate = item.config.getoption("--splitbrain-on")
     if substrate is not None:
         command += ["--splitbrain-on", substrate]
-    lines = [f"seed    {result.seed}", f"again   {shlex.join(command)}"]
+    lines = [f"seed    {result.seed}", f"repeat  {shlex.join(command)}"]
     if result.command is not None:
         lines.append(f"        {result.command}")
     return [*lines, f"run     {result.directory}", f"report  {result.report}"]
 
 
 def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> None:
-    """The number of runs by verdict, and the base seed that repeats them."""
+    """Print the number of runs per verdict, and the base seed that repeats them."""
     counts = Counter[str]()
     for reports in terminalreporter.stats.values():
         for report in reports:

@@ -1,7 +1,8 @@
-"""One module per command of the command line: its flags, one call into a lower layer, and its output.
+"""One module per command. Each parses its flags, calls a lower layer, and prints the result.
 
-Each module defines a click object named ``command``.  ``flags`` and ``output`` are shared.
+Each command module defines a click object named ``command``. The modules ``flags``, ``help``,
+``completers`` and ``output`` are shared.
 
-``splitbrain --help`` imports every module of this package, so they import the layers that do the work
+``splitbrain --help`` imports every command module. To keep it fast, they import the lower layers
 inside their functions.
 """

@@ -14,7 +14,18 @@ import msgspec
 
 from splitbrain.checkers.budget import rare_garbage_collection
 from splitbrain.checkers.verdict import VALID
-from splitbrain.commands.flags import JSON, LOAD, POSITIVE, NumberRange
+from splitbrain.commands import completers
+from splitbrain.commands.flags import (
+    FILE,
+    HISTORY_FORMATS,
+    INDEPENDENT,
+    JSON,
+    LOAD,
+    POSITIVE,
+    NumberRange,
+    RenamedOption,
+)
+from splitbrain.commands.help import VERDICT_EXIT_CODES, Command
 from splitbrain.commands.output import (
     combined_row,
     error_row,
@@ -26,8 +37,8 @@ from splitbrain.commands.output import (
 from splitbrain.errors import HostError, RequestError
 from splitbrain.runner.check_options import (
     CheckOptions,
+    Guarantee,
     NilReads,
-    Promise,
     TxnModel,
     parse_arguments,
 )
@@ -36,117 +47,161 @@ if TYPE_CHECKING:
     from splitbrain.runner.catalog import Catalog
     from splitbrain.runner.check import Checked
 
+_ENGINES = ("auto", "zones", "distinct", "jit", "wgl", "reference")
 TALLY_ABOVE = 10
-"""If more paths are checked, a last line counts their verdicts."""
+"""When more paths than this are checked, a final line counts the verdicts."""
 
 
-@click.command("check")
+@click.command(
+    "check",
+    cls=Command,
+    short_help="Check a stored run or a history file, such as one from Jepsen.",
+    groups={
+        "Model": ("--model", "--initial", "--nil-reads", "--load"),
+        "Transactions": ("--txn", "--level", "--versions"),
+        "Options of specific models": (
+            "--linearizable", "--accounts", "--total", "--negative-balances", "--group-size",
+            "--converge-seconds", "--guarantee",
+        ),
+        "Input": ("--format", "--independent"),
+        "Search": ("--engine", "--order", "--budget-seconds", "--budget-mb"),
+        "Output": ("--witness", "--report", "--json"),
+    },
+    exit_codes=VERDICT_EXIT_CODES,
+    examples=(
+        "splitbrain check store/latest",
+        "splitbrain check history.edn --model cas-register --report report.html",
+        "splitbrain check history.edn --txn list-append --level serializable",
+    ),
+)  # fmt: skip
 @click.argument("paths", nargs=-1, required=True, type=click.Path(path_type=Path))
 @click.option(
     "--model",
-    help="register, cas-register, kv, multi-register, counter, fifo-queue, unordered-queue, "
-    "priority-queue, stack, sequential-set, mutex, lock, reentrant-lock, fenced-lock, semaphore; "
-    "set, set-full, bank, long-fork, total-queue, broadcast, g-set, g-counter, pn-counter, kafka, "
-    "unique-ids, echo, write-skew, snapshot-reads, monotonic, versioned; or a custom model from "
-    "--load.",
+    metavar="NAME",
+    shell_complete=completers.names("models"),
+    help="Model to check against, such as register, cas-register, kv, set, bank or fifo-queue (see "
+    "'splitbrain list models'), or a custom model from --load. Default: determined by the run, the "
+    "store directory or the file format.",
 )
 @click.option(
     "--txn",
     type=click.Choice(get_args(TxnModel)),
-    help="Check transactions by what clients observed.",
+    help="Check the isolation of transactions of this type, in place of --model. Default: "
+    "determined as for --model.",
 )
 @click.option(
     "--level",
-    help="The isolation level of transactions. Default: the run's level; for a file, "
-    "strict-serializable.",
+    metavar="LEVEL",
+    shell_complete=completers.levels,
+    help="Isolation level to check against, such as read-committed, snapshot-isolation or "
+    "serializable. Default: the run's level, or strict-serializable for a file.",
 )
 @click.option(
     "--versions",
     metavar="process,realtime",
-    help="For rw-register: assume that no client goes back to an older version of a key than it "
-    "(process), or any client before (realtime), has observed.",
+    shell_complete=completers.choices("process", "realtime", "process,realtime"),
+    help="For rw-register, assume that a client never observes an older version of a key than it "
+    "observed before (process), or than any client observed before (realtime). Default: neither.",
 )
-@click.option("--linearizable", is_flag=True, help="For set: a stale read is an anomaly.")
+@click.option("--linearizable", is_flag=True, help="For set, treat a stale read as an anomaly.")
 @click.option(
     "--accounts",
     metavar="N|NAME,...",
-    help="For bank: the number of accounts (numbered from 0), or their names. Default: inferred.",
+    help="For bank, the number of accounts (numbered from 0) or their names. Default: inferred.",
 )
 @click.option(
     "--total",
     "--total-amount",
     type=int,
-    help="For bank: the sum of all balances. Default: inferred.",
+    metavar="N",
+    help="For bank, the sum of all balances. Default: inferred.",
 )
 @click.option(
     "--negative-balances",
     "--allow-negative-balances",
     is_flag=True,
-    help="For bank: allow negative balances.",
+    help="For bank, allow negative balances.",
 )
 @click.option(
     "--group-size",
     type=click.IntRange(min=2),
-    help="For long-fork: the number of keys in each read. Default: inferred.",
+    metavar="N",
+    help="For long-fork, the number of keys in each read. Default: inferred.",
 )
 @click.option(
     "--converge-seconds",
-    type=NumberRange(min=0.0, max=1e9),
-    help="For broadcast, g-set, g-counter and pn-counter: reads that begin this long after the last "
-    "add and the last fault are final. Default: the reads marked :final?, otherwise 10.",
+    type=NumberRange(min=0, max=1_000_000_000),
+    metavar="SECONDS",
+    help="For broadcast, g-set, g-counter and pn-counter, treat reads as final if they begin this "
+    "long after the last add and the last fault. Default: use the reads marked :final?, or else 10.",
 )
 @click.option(
-    "--promise",
-    type=click.Choice(get_args(Promise)),
-    help="For total-queue: what the queue guarantees. Default: at-least-once.",
+    "--guarantee",
+    cls=RenamedOption,
+    old_flag="--promise",
+    type=click.Choice(get_args(Guarantee)),
+    help="For total-queue, the delivery guarantee to check. Default: at-least-once.",
 )
-@click.option("--initial", help="The initial value, as JSON.")
+@click.option(
+    "--initial",
+    metavar="JSON",
+    help="Initial value of each object. Default: the model's own, such as nil for a register.",
+)
 @click.option(
     "--nil-reads",
     type=click.Choice(get_args(NilReads)),
-    help="A read of nil: the value nil, or unknown.",
+    help="Whether a read that returns nil observed an empty register (value) or an unknown value "
+    "(wildcard). Default: determined by the file format.",
 )
-@click.option(
-    "--independent/--no-independent",
-    default=None,
-    help="Values of a file are [key value]. Default: as its reads suggest.",
-)
+@INDEPENDENT
 @click.option(
     "--format",
+    metavar="FORMAT",
     default="auto",
     show_default=True,
-    help="jsonl, edn, jepsen-log, etcd-log, kv-text or plume.",
+    shell_complete=completers.choices(*HISTORY_FORMATS),
+    help=f"Format of the history file: {', '.join(HISTORY_FORMATS)}.",
 )
 @click.option(
     "--engine",
+    metavar="NAME",
     default="auto",
     show_default=True,
-    help="auto, zones, distinct, jit, wgl or reference.",
+    shell_complete=completers.choices(*_ENGINES),
+    help=f"Algorithm for the linearizability check: {', '.join(_ENGINES)}.",
 )
 @click.option(
     "--budget-seconds",
     type=POSITIVE,
-    help="Wall time for each path, including reading. Default: 60, or the run's check-seconds.",
+    metavar="SECONDS",
+    help="Wall-clock time limit for each path, including reading it. Default: 60, or the run's "
+    "check-seconds option.",
 )
 @click.option(
     "--budget-mb",
     type=POSITIVE,
-    default=2048.0,
+    metavar="MB",
+    default=2048,
     show_default=True,
-    help="Memory of each process.",
+    help="Memory limit for each process.",
 )
 @click.option(
     "--order",
     metavar="FIELD",
-    help="What tells the order of operations, such as revision: a field of ext, or of a map as value.",
+    help="Field that records the order in which operations took effect, such as revision. It is "
+    "read from each event's ext, or from its value if that is a map. Default: search for an order.",
 )
-@click.option("--witness", is_flag=True, help="If linearizable: print an order that fits.")
 @click.option(
-    "--report", type=click.Path(path_type=Path, dir_okay=False), help="Write a report."
+    "--witness",
+    is_flag=True,
+    help="If the history is linearizable, print a valid linearization.",
+)
+@click.option(
+    "--report", type=FILE, help="Write an HTML report to this file. Default: no report."
 )
 @LOAD
 @JSON
-@rare_garbage_collection()  # also while the checkers are imported
+@rare_garbage_collection()  # also covers importing the checkers
 def command(
     paths: tuple[Path, ...],
     as_json: bool,
@@ -154,21 +209,23 @@ def command(
     initial: str | None,
     **arguments: Any,
 ) -> None:
-    """Check run directories, Jepsen and Maelstrom store directories, or history files.
+    """Check run directories, Jepsen or Maelstrom store directories, or history files.
 
-    A run is checked with its own settings. A file, which may be compressed with gzip, needs --model
-    or --txn unless its format or its store directory determines the model.
+    A run is checked with its own settings. A history file, which may be compressed with gzip, needs
+    --model or --txn unless its format or its store directory determines the model.
     """
     start_s = time.monotonic()
     from splitbrain.runner.evaluation import worst_exit
 
     if arguments["report"] is not None and len(paths) > 1:
-        raise RequestError("--report writes one report: check one path at a time with it")
+        raise RequestError(
+            "--report cannot be used with more than one path; check the paths separately"
+        )
     options = parse_arguments(arguments, own_process=True)
     if initial is not None:
         value = _json_value(initial)
         options = msgspec.structs.replace(options, initial=value, initial_is_nil=value is None)
-    request = Request(options=options, load=load, as_json=as_json)
+    request = Request(options=options, load=load, as_json=as_json, is_batch=len(paths) > 1)
     reports = []
     for path_report in _reports(paths, request, start_s):
         reports.append(path_report)
@@ -186,28 +243,29 @@ def command(
 
 
 def _json_value(text: str) -> Any:
-    """The value of a JSON text, or the text itself if it is not JSON."""
+    """Parse the text as JSON, or return it unchanged if it is not JSON."""
     from splitbrain.env.nesting import NestedTooDeeply, check_json_depth
 
     try:
         check_json_depth(text)
         return json.loads(text)
     except NestedTooDeeply as error:
-        raise RequestError(f"--initial: {error}") from None
+        raise RequestError(f"invalid value for --initial: {error}") from None
     except ValueError:
         return text
 
 
 class Request(msgspec.Struct, frozen=True, kw_only=True):
-    """How to check each path, and whether to print it as JSON."""
+    """The settings that apply to every path. In a batch, a valid verdict takes only one line."""
 
     options: CheckOptions
     load: tuple[str, ...]
     as_json: bool
+    is_batch: bool = False
 
 
 class PathReport(msgspec.Struct, frozen=True, kw_only=True):
-    """What is printed about one path: ``lines`` or the JSON ``row`` on stdout, ``notes`` on stderr."""
+    """The output for one path. ``lines`` or ``row`` goes to stdout, and ``notes`` to stderr."""
 
     verdict: str
     exit_code: int
@@ -217,10 +275,10 @@ class PathReport(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def _reports(paths: Sequence[Path], request: Request, start_s: float) -> Iterator[PathReport]:
-    """Yield a report for each path, also for one that causes an error, unless it is the only path."""
+    """Yield a report for each path. With several paths, an error is reported instead of raised."""
     from splitbrain.runner.check import map_paths
 
-    _catalog(request.load)  # a mistake in a plugin ends the command
+    _catalog(request.load)  # fail early if a plugin has an error
     if len(paths) == 1:
         yield _report(request, paths[0], start_s)
         return
@@ -237,11 +295,13 @@ def _report(request: Request, path: Path, start_s: float | None) -> PathReport:
 
     checked = check_path(path, request.options, _catalog(request.load), began=start_s)
     lines = [] if request.as_json else [f"{checked.path}: {checked.sentence}"]
+    if lines and not (request.is_batch and checked.result.verdict == VALID):
+        lines += checked.details
     if request.options.witness and checked.result.verdict == VALID and not request.as_json:
         from splitbrain.results.verdict_text import witness_lines
 
         lines += witness_lines(checked.result) or [
-            "only what is checked as linearizable has an order"
+            "no witness is available, because this history was not checked for linearizability"
         ]
     return PathReport(
         verdict=checked.result.verdict,
@@ -253,7 +313,7 @@ def _report(request: Request, path: Path, start_s: float | None) -> PathReport:
 
 
 def checked_row(checked: Checked) -> dict[str, Any]:
-    """The JSON object of one checked path."""
+    """Return the JSON object for one checked path."""
     row = result_row(
         checked.result,
         checked.sentence,
@@ -261,10 +321,11 @@ def checked_row(checked: Checked) -> dict[str, Any]:
         run=None if checked.spec is None else str(checked.path),
         seed=None if checked.spec is None else checked.spec.seed,
         seconds=checked.seconds,
+        details=checked.details,
     )
     checks = {"notes": list(checked.notes), "undecided": list(checked.result.undecided)}
     stats = checked.result.stats
-    # Only files have these at the top; for a run they are in the stats of its checkers.
+    # These are top-level statistics only for files. For a run, they belong to its checkers.
     checks |= {name: stats[name] for name in ("witness", "missing_writes") if name in stats}
     return {"path": str(checked.path), **row, **checks}
 

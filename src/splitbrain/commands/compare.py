@@ -9,7 +9,8 @@ import click
 import msgspec
 
 from splitbrain.checkers.verdict import UNKNOWN, worst
-from splitbrain.commands.flags import JSON
+from splitbrain.commands.flags import FILE, JSON
+from splitbrain.commands.help import Command
 from splitbrain.commands.output import aligned, exit_with
 
 if TYPE_CHECKING:
@@ -18,20 +19,28 @@ if TYPE_CHECKING:
 RUN = click.Path(path_type=Path)
 
 
-@click.command("compare")
+@click.command(
+    "compare",
+    cls=Command,
+    short_help="Compare the settings, verdicts and latencies of two runs.",
+    exit_codes={
+        0: "The second verdict is no worse than the first.",
+        1: "The second run is invalid, and the first is not.",
+        2: "An argument is not a run.",
+        3: "The first run is valid, and the second is unknown or has no verdict.",
+    },
+    examples=("splitbrain compare baseline/latest store/latest --html comparison.html",),
+)
 @click.argument("first", metavar="RUN", type=RUN)
 @click.argument("second", metavar="RUN", type=RUN)
 @click.option(
-    "--html", type=click.Path(path_type=Path, dir_okay=False), help="Write a page with charts."
+    "--html", type=FILE, help="Write a comparison with charts to this file. Default: text only."
 )
 @JSON
 def command(first: Path, second: Path, html: Path | None, as_json: bool) -> None:
-    """Show in what the second RUN differs from the first: settings, verdicts, latencies, outages.
+    """Compare the settings, verdicts, latencies and outages of two runs.
 
-    Each RUN is a run directory, or a file in it, such as its report.
-
-    Exit code: 0 the second verdict is no worse than the first; 1 the second run is invalid, and the
-    first is not; 3 the second has no verdict or is unknown, and the first is valid; 2 one is no run.
+    Each RUN is a run directory or a file inside one, such as its report.
     """
     from splitbrain.results.compare import compare_runs, comparison_page
     from splitbrain.results.compare.text import lines_of, tables_of, unshared_fault_lines
@@ -54,7 +63,7 @@ def command(first: Path, second: Path, html: Path | None, as_json: bool) -> None
 
 
 def _exit_code(comparison: Comparison) -> int:
-    """The exit code of the second verdict if it is worse than the first, else 0."""
+    """Return the second verdict's exit code if it is worse than the first, and otherwise 0."""
     from splitbrain.runner.evaluation import EXIT_CODES
 
     first, second = (run.verdict or UNKNOWN for run in (comparison.first, comparison.second))

@@ -8,27 +8,46 @@ from typing import TYPE_CHECKING
 
 import click
 
-from splitbrain.commands.flags import STORE, NumberRange
+from splitbrain.commands.flags import STORE, NumberRange, setting_option
+from splitbrain.commands.help import Command
 from splitbrain.commands.output import LiveLine, exit_with, print_finished
+from splitbrain.contracts.settings import SETTINGS
 
 if TYPE_CHECKING:
     from splitbrain.campaigns.demo import Part
     from splitbrain.runner.result import RunResult
 
 
-@click.command("demo")
+@click.command(
+    "demo",
+    cls=Command,
+    short_help="Test a correct cluster, then one with a seeded bug.",
+    examples=("splitbrain demo", "splitbrain demo --on sim"),
+)
 @click.option(
     "--seconds",
-    type=NumberRange(min=10.0),
-    default=20.0,
+    type=NumberRange(min=10),
+    metavar="SECONDS",
+    default=20,
     show_default=True,
-    help="Length of each run.",
+    help="Duration of each run.",
 )
-@click.option("--seed", type=int, default=1, show_default=True)
-@click.option("--on", default="local", show_default=True, help="Where nodes live.")
+@click.option(
+    "--seed",
+    type=int,
+    metavar="N",
+    default=1,
+    show_default=True,
+    help="Random seed, any integer.",
+)
+@setting_option(SETTINGS["on"])
 @STORE
 def command(seconds: float, seed: int, on: str, store: Path) -> None:
-    """A correct cluster under faults, then one with a seeded bug: two verdicts, two reports."""
+    """Run two short tests of minitikv, the bundled store, under faults.
+
+    The first tests a correct cluster and should be valid. The second enables a seeded bug and
+    should be invalid. Each prints a verdict and writes a report.
+    """
     from splitbrain.campaigns.demo import demo_parts, run_demo
     from splitbrain.runner import catalog as catalogs
 

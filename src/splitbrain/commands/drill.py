@@ -1,7 +1,8 @@
-"""``splitbrain drill``: runs the scenarios of a file, and prints their progress and results.
+"""``splitbrain drill``: runs the scenarios in a file, and prints their progress and results.
 
-On a terminal, a live line shows the current run and the results are a colored table.  Elsewhere, each
-run gets one plain line.  With ``--json``, stdout has only one JSON object, and the lines go to stderr.
+On a terminal, a live line shows the current run and the results appear in a colored table.
+Otherwise each run gets one plain line. With ``--json``, stdout contains only one JSON object, and
+the other output goes to stderr.
 """
 
 from __future__ import annotations
@@ -15,15 +16,18 @@ from typing import TYPE_CHECKING, Any, NoReturn
 import click
 import msgspec
 
+from splitbrain.commands import completers
 from splitbrain.commands.flags import (
     DRY_RUN,
     FILE,
     JOBS,
     JSON,
+    RETENTION_FLAGS,
     STORE,
     retention_of,
     retention_options,
 )
+from splitbrain.commands.help import Command
 from splitbrain.commands.output import (
     LiveLine,
     LiveScreen,
@@ -45,34 +49,68 @@ _COLUMNS = ("status", "scenario", "expect", "runs", "lost", "recovery", "outage"
 _STYLES = {"passed": "green", "failed": "bold red", "error": "red", "unknown": "yellow"}
 
 
-@click.command("drill")
-@click.argument("file", metavar="FILE.toml", type=FILE)
+@click.command(
+    "drill",
+    cls=Command,
+    short_help="Run a suite of test scenarios from a TOML file.",
+    groups={
+        "Scheduling": ("--deadline", "--shard", "--jobs", "--seeds", "--dry-run"),
+        "Failure policy": ("--unknown", "--missing"),
+        "Retention": RETENTION_FLAGS,
+        "Output": ("--results-dir", "--archive", "--json"),
+    },
+    exit_codes={
+        0: "Every scenario had the expected result.",
+        1: "A scenario did not have the expected result.",
+        2: "The drill file is malformed.",
+        3: "A scenario was left undecided.",
+        4: "A scenario could not run.",
+    },
+    examples=(
+        "splitbrain drill smoke.toml",
+        "splitbrain drill nightly.toml --deadline 20m --shard 1/4",
+    ),
+)
+@click.argument(
+    "file", metavar="FILE.toml", type=FILE, shell_complete=completers.bundled_files("drills")
+)
 @click.option(
     "--deadline",
     metavar="DURATION",
-    help="Time limit for the whole drill: 20m, 90s, 1h30m, 1200.",
+    help="Time limit for the whole drill, such as 90s, 20m or 1h30m. Default: no limit.",
 )
-@click.option("--shard", metavar="I/N", help="Run the I-th of N parts of the scenarios.")
+@click.option(
+    "--shard",
+    metavar="I/N",
+    help="Split the scenarios into N shards, and run only shard I, counting from 1. Default: 1/1.",
+)
 @click.option(
     "--unknown",
     type=click.Choice(["fail", "warn"]),
     default="fail",
     show_default=True,
-    help="Whether unknown verdicts, and runs that the deadline cut, fail the drill (exit 3).",
+    help="How to treat unknown verdicts and runs that the deadline prevented: fail the drill with "
+    "exit code 3, or only print a warning.",
 )
 @click.option(
     "--missing",
     type=click.Choice(["skip", "fail"]),
     default="skip",
     show_default=True,
-    help="Scenarios whose system is not installed: skip them, or fail at once (exit 4).",
+    help="How to treat scenarios whose system is not installed: skip them, or fail immediately with "
+    "exit code 4.",
 )
 @click.option(
     "--archive",
     type=FILE,
-    help="Put the runs that were not as expected into one .tar.gz or .zip.",
+    help="Pack the runs with unexpected results into this .tar.gz or .zip file. Default: no archive.",
 )
-@click.option("--seeds", type=FILE, help="Failing seeds (default: seeds.toml beside FILE).")
+@click.option(
+    "--seeds",
+    type=FILE,
+    help="File that records failing seeds, which later drills run first. Default: seeds.toml next "
+    "to the drill file.",
+)
 @JOBS
 @retention_options
 @DRY_RUN
@@ -81,13 +119,10 @@ _STYLES = {"passed": "green", "failed": "bold red", "error": "red", "unknown": "
 def command(
     file: Path, as_json: bool, dry_run: bool, jobs: int | None, **arguments: Any
 ) -> None:
-    """Run the scenarios of FILE.toml with their seeds, and report which were as expected.
+    """Run the test scenarios in FILE.toml, and compare their results with the expected ones.
 
-    Some drills come with splitbrain, and are found by name from any directory: splitbrain drill
-    smoke.toml.  splitbrain list drills describes them.
-
-    Exit code: 0 all as expected; 1 one was not; 4 one could not be run; 2 the file is malformed;
-    3 one was left undecided.
+    Bundled drills, such as smoke.toml, can be run by name from any directory. See 'splitbrain list
+    drills'.
     """
     from splitbrain.campaigns.drill.execution import Request, perform, prepare
     from splitbrain.campaigns.drill.form import MalformedDrill
@@ -110,7 +145,7 @@ def command(
     try:
         plan, notes = prepare(request, catalogs)
     except MalformedDrill as error:
-        refuse(error, as_json=as_json)
+        exit_malformed(error, as_json=as_json)
     for line in notes:
         click.echo(f"note: {line}", err=True)
     if dry_run:
@@ -123,8 +158,8 @@ def command(
     exit_with(outcome.exit_code)
 
 
-def refuse(error: MalformedDrill, *, as_json: bool) -> NoReturn:
-    """Print each mistake in a drill's file on its own line, and end the command."""
+def exit_malformed(error: MalformedDrill, *, as_json: bool) -> NoReturn:
+    """Print each error in a drill file on its own line, and exit."""
     for line in error.lines:
         click.echo(f"splitbrain: {line}", err=True)
     if as_json:
@@ -150,7 +185,7 @@ def print_plan(plan: Plan, *, as_json: bool, jobs: int = 1) -> None:
             click.echo(f"{prefix}  skipped: {row['missing']}")
             continue
         repeated = ", ".join(map(str, row["repeated"]))
-        repeated_text = f", first {repeated} again" if repeated else ""
+        repeated_text = f", after repeating {repeated}" if repeated else ""
         click.echo(
             f"{prefix}  {row['workload']} on {row['on']}, faults: "
             f"{', '.join(row['nemesis']) or 'none'}, expect {row['expect']}, seeds "
@@ -169,7 +204,7 @@ def plan_text(
 
 
 def plan_rows(plan: Plan) -> list[dict[str, Any]]:
-    """The scenarios of a plan as JSON objects."""
+    """Return the scenarios of a plan as JSON objects."""
     from splitbrain.campaigns.drill.plan import estimate_s
 
     rows: list[dict[str, Any]] = []
@@ -197,7 +232,7 @@ def plan_rows(plan: Plan) -> list[dict[str, Any]]:
 
 
 def seeds_text(seeds: list[int]) -> str:
-    """Seeds as text; three or more successive ones are shortened to a range.
+    """Format seeds, abbreviating three or more consecutive ones as a range.
 
     >>> seeds_text([1, 2, 3, 7, 9, 10]), seeds_text([])
     ('1..3, 7, 9, 10', 'none')
@@ -234,7 +269,7 @@ class Screen(LiveScreen):
             self._print(f"     skipped {scenario.name:{self._width}}  {scenario.missing}")
 
     def progress(self) -> LiveLine | None:
-        """The callback for the progress of the next run: a live line on a terminal, else None."""
+        """Return the progress callback for the next run, or None if there is no terminal."""
         if not self._is_live:
             return None
         self.live.restart()
@@ -242,21 +277,21 @@ class Screen(LiveScreen):
 
     def report(self, report: RunReport) -> None:
         run, scenario = report.run, report.scenario
-        again = ", again" if run.repeated else ""
-        # If some seeds may miss the bug, a run that misses it has not failed.
+        repeated = " (repeated)" if run.repeated else ""
+        # If only some of the seeds have to find the bug, a run that misses it has not failed.
         has_missed = report.status == "failed" and scenario.seeds_needed is not None
         status = "missed" if has_missed else report.status
         self._print(
             f"{report.number:4}/{report.total} {status:7} {scenario.name:{self._width}}  "
-            f"seed {run.seed}{again}: {run.verdict}, {duration_text(run.seconds)}"
+            f"seed {run.seed}{repeated}: {run.verdict}, {duration_text(run.seconds)}"
         )
         if report.status == "passed" or has_missed:
             return
         lines = list(run.missed)
         if run.verdict != scenario.expect:
-            lines.insert(0, f"expected {scenario.expect}: {run.sentence}")
-        lines += [f"run    {run.directory}"] if run.directory else []
-        lines += [f"again  {run.again}"] if run.again else []
+            lines[:0] = [f"expected {scenario.expect}, got {run.sentence}", *run.details]
+        lines += [f"run     {run.directory}"] if run.directory else []
+        lines += [f"repeat  {run.again}"] if run.again else []
         self._print("\n".join(f"          {line}" for line in lines))
 
     def end(self, outcome: DrillResult) -> None:
@@ -302,19 +337,19 @@ def _figure(scenario: ScenarioRecord, name: str, unit: str) -> str:
 
 
 def plain_table(outcome: DrillResult) -> str:
-    """The scenarios as a table in plain text, for logs."""
+    """Return the results as a plain-text table, for logs."""
     return "\n" + aligned([_COLUMNS, *_table_rows(outcome)])
 
 
 def print_table(outcome: DrillResult) -> None:
-    """Print the same table on a terminal, with colors."""
+    """Print the results as a colored table, for terminals."""
     from rich.box import SIMPLE
     from rich.console import Console
     from rich.table import Table
     from rich.text import Text
 
     table = Table(box=SIMPLE, pad_edge=False, padding=(0, 1, 0, 0))
-    for name in _COLUMNS:  # a name is never cut; the others are short
+    for name in _COLUMNS:  # wrap long cells instead of truncating them
         is_long = name in ("scenario", "runs")
         table.add_column(
             name, overflow="fold", no_wrap=not is_long, min_width=11 if is_long else None
@@ -325,7 +360,7 @@ def print_table(outcome: DrillResult) -> None:
 
 
 def summary(outcome: DrillResult) -> str:
-    """The last lines: counts, the paths of the pages, and the command that repeats the drill."""
+    """Return the closing lines, with counts, file paths and the command that repeats the drill."""
     from splitbrain.campaigns.drill.verdicts import ANOTHER_SHARD
 
     record = outcome.record
@@ -345,15 +380,16 @@ def summary(outcome: DrillResult) -> str:
     )
     if undecided_count and not outcome.exit_code:
         lines.append(
-            f"warning  {undecided_count} left undecided, which --unknown warn lets pass"
+            f"warning  {undecided_count} undecided, which is not a failure because of "
+            "--unknown warn"
         )
     if outcome.exit_code:
-        lines.append(f"again    {record.command}")
+        lines.append(f"repeat   {record.command}")
     return "\n".join(lines)
 
 
 def drill_row(outcome: DrillResult) -> dict[str, Any]:
-    """The JSON object of a drill: its record, the exit code, and counts."""
+    """Return the JSON object for a drill, with its record, exit code and counts."""
     record = outcome.record
     verdicts = Counter(run.verdict for scenario in record.scenarios for run in scenario.runs)
     scenarios = [

@@ -6,48 +6,81 @@ from pathlib import Path
 
 import click
 
-from splitbrain.commands.flags import NumberRange
+from splitbrain.commands import completers
+from splitbrain.commands.flags import DIRECTORY, NumberRange
+from splitbrain.commands.help import Command
 from splitbrain.errors import RequestError
 
 
-@click.command("edge")
+@click.command(
+    "edge",
+    cls=Command,
+    short_help="Run a proxy that keeps working while the cluster is unreachable.",
+    groups={
+        "Cluster connection": ("--pd", "--ca", "--cert", "--key"),
+        "Proxy": ("--dir", "--port", "--max-age", "--queue-max"),
+    },
+    examples=("splitbrain edge --pd 127.0.0.1:2379 --dir edge-data",),
+)
 @click.option(
     "--pd",
     required=True,
     metavar="HOST:PORT,...",
-    help="Members of the cluster's placement driver, as `splitbrain up` prints them.",
+    help="Addresses of the cluster's placement driver, as printed by 'splitbrain up'.",
 )
 @click.option(
     "--dir",
     "directory",
     required=True,
-    type=click.Path(path_type=Path, file_okay=False),
-    help="Keep the queue here, and continue with one that exists.",
+    type=DIRECTORY,
+    metavar="DIR",
+    help="Directory for the write queue. An existing queue is resumed.",
 )
 @click.option(
     "--port",
     type=click.IntRange(0, 65535),
+    metavar="PORT",
     default=7070,
     show_default=True,
-    help="Port of 127.0.0.1 for the device's program; 0 for any free one.",
+    help="Port on 127.0.0.1 at which the proxy listens (0: any free port).",
 )
 @click.option(
     "--max-age",
-    type=NumberRange(0.1, 1e9),
-    default=60.0,
+    type=NumberRange(0.1, 1_000_000_000),
+    metavar="SECONDS",
+    default=60,
     show_default=True,
-    help="Seconds after which a value is no longer read from the cache.",
+    help="Do not serve cached values that are older than this.",
 )
 @click.option(
     "--queue-max",
     type=click.IntRange(1),
+    metavar="N",
     default=100_000,
     show_default=True,
-    help="Number of writes that may wait for a link; then new ones are refused.",
+    help="Maximum number of queued writes. Further writes are rejected.",
 )
-@click.option("--ca", default="", help="Of a cluster that speaks TLS: its `ca-path`.")
-@click.option("--cert", default="", help="Likewise, the certificate of this client.")
-@click.option("--key", default="", help="Likewise, the private key of that certificate.")
+@click.option(
+    "--ca",
+    default="",
+    metavar="FILE",
+    shell_complete=completers.files,
+    help="CA certificate of a cluster that uses TLS, in PEM format. Default: no TLS.",
+)
+@click.option(
+    "--cert",
+    default="",
+    metavar="FILE",
+    shell_complete=completers.files,
+    help="TLS client certificate, in PEM format. Default: none.",
+)
+@click.option(
+    "--key",
+    default="",
+    metavar="FILE",
+    shell_complete=completers.files,
+    help="Private key for --cert, in PEM format. Default: none.",
+)
 def command(
     pd: str,
     directory: Path,
@@ -58,7 +91,11 @@ def command(
     cert: str,
     key: str,
 ) -> None:
-    """Run a proxy beside a device, which reads and writes also without a link to the cluster."""
+    """Run a local minitikv proxy for a device with an unreliable network link.
+
+    While the cluster is unreachable, the proxy serves reads from its cache and queues writes on
+    disk. It sends the queued writes when the link returns.
+    """
     from splitbrain.systems.program import need_driver
 
     need_driver("starlette", "edge")
@@ -68,13 +105,13 @@ def command(
     from splitbrain.env.grpc_channels import Tls
 
     if (cert or key) and not ca:
-        raise RequestError("--cert and --key go with --ca")
+        raise RequestError("--cert and --key require --ca")
     serve_edge(
         [endpoint.strip() for endpoint in pd.split(",")],
         directory,
         port=port,
         options=EdgeOptions(max_age_s=max_age, waiting_max=queue_max),
         tls=Tls(ca=ca, cert=cert, key=key) if ca else None,
-        announce=lambda address: click.echo(f"{address}\nCtrl-C ends it"),
+        announce=lambda address: click.echo(f"{address}\nPress Ctrl-C to stop."),
         log=lambda line: click.echo(line, err=True),
     )

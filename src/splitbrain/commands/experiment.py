@@ -10,9 +10,11 @@ from typing import TYPE_CHECKING, Any
 import click
 import msgspec
 
+from splitbrain.commands import completers
 from splitbrain.commands.drill import Screen as DrillScreen
-from splitbrain.commands.drill import plan_text, refuse, seeds_text
+from splitbrain.commands.drill import exit_malformed, plan_text, seeds_text
 from splitbrain.commands.flags import DRY_RUN, FILE, JOBS, JSON, STORE
+from splitbrain.commands.help import Command
 from splitbrain.commands.output import aligned, exit_with
 from splitbrain.errors import RequestError
 
@@ -22,13 +24,31 @@ if TYPE_CHECKING:
     from splitbrain.results.experiment.record import ExperimentRecord
 
 
-@click.command("experiment")
-@click.argument("files", metavar="FILE.toml...", type=FILE, nargs=-1)
+@click.command(
+    "experiment",
+    cls=Command,
+    short_help="Compare configurations under the same seeds and faults.",
+    exit_codes={
+        0: "Every run had the expected verdict, whether or not the claim holds.",
+        1: "A run did not have the expected verdict.",
+        2: "The experiment file is malformed.",
+        3: "A run was left undecided.",
+        4: "A run could not be completed.",
+    },
+    examples=("splitbrain experiment retry.toml",),
+)
+@click.argument(
+    "files",
+    metavar="FILE.toml...",
+    type=FILE,
+    nargs=-1,
+    shell_complete=completers.bundled_files("experiments"),
+)
 @click.option(
     "--claims",
     type=FILE,
-    help="Update the result of each claim in this Markdown file, and keep its other claims; "
-    "without FILE.toml: run all experiments that come with splitbrain.",
+    help="Record each experiment's result in this Markdown file, and keep its other entries. "
+    "Without FILE.toml, run all bundled experiments. Default: no file is updated.",
 )
 @JOBS
 @DRY_RUN
@@ -42,13 +62,9 @@ def command(
     store: Path,
     as_json: bool,
 ) -> None:
-    """Compare the arms of FILE.toml: one thing differs, seeds and faults are the same.
+    """Run an experiment, which compares configurations (arms) under the same seeds and faults.
 
-    Some experiments come with splitbrain, and are found by name from any directory; splitbrain list
-    experiments describes them.
-
-    Exit code: 0 every history is as expected, whether or not the claim holds; 1 one is not; 4 one
-    could not be run; 2 the file is malformed; 3 one was left undecided.
+    Bundled experiments can be run by name from any directory. See 'splitbrain list experiments'.
     """
     from splitbrain.campaigns.drill.form import MalformedDrill
     from splitbrain.campaigns.drill.matrix import Catalogs, name_of, shipped
@@ -60,18 +76,19 @@ def command(
 
     shipped_names = tuple(shipped(EXPERIMENTS))
     if claims is not None:
-        read_claims(claims)  # refuses a file without claims before anything runs
+        read_claims(claims)  # reject a malformed file before anything runs
         files = files or tuple(map(Path, shipped_names))
     if not files:
         raise RequestError(
-            f"no FILE.toml; these come with splitbrain: {', '.join(shipped_names)}"
+            "missing argument FILE.toml; the bundled experiments are "
+            f"{', '.join(shipped_names)}"
         )
     jobs = jobs or jobs_here()
     catalogs = Catalogs()
     try:
         experiments = [read_experiment(file, catalogs) for file in files]
     except MalformedDrill as error:
-        refuse(error, as_json=as_json)
+        exit_malformed(error, as_json=as_json)
     if dry_run:
         if as_json:
             _print_json([plan_row(experiment, jobs) for experiment in experiments])
@@ -96,12 +113,12 @@ def command(
 
 
 def _print_json(rows: list[dict[str, Any]]) -> None:
-    """Print one JSON object, which contains the others if there are several experiments."""
+    """Print one JSON object. Several experiments are wrapped in an outer object."""
     click.echo(json.dumps(rows[0] if len(rows) == 1 else {"experiments": rows}))
 
 
 def plan_row(experiment: Experiment, jobs: int = 1) -> dict[str, Any]:
-    """The plan of an experiment as a JSON object."""
+    """Return the plan of an experiment as a JSON object."""
     from splitbrain.campaigns.experiment import plan_of
 
     arms = zip(experiment.drill.scenarios, experiment.differs, strict=True)
@@ -129,14 +146,12 @@ def experiment_text(plan: Plan, jobs: int = 1) -> str:
 
 
 def differences_text(differs: Mapping[str, str]) -> str:
-    """The settings in which an arm differs from the others.
+    """Describe the settings in which an arm differs from the others.
 
     >>> differences_text({"read-from": "follower"}), differences_text({})
-    ('read-from=follower', 'as it is by default')
+    ('read-from=follower', 'default settings')
     """
-    return (
-        ", ".join(f"{name}={value}" for name, value in differs.items()) or "as it is by default"
-    )
+    return ", ".join(f"{name}={value}" for name, value in differs.items()) or "default settings"
 
 
 class Screen(DrillScreen):
@@ -158,7 +173,7 @@ class Screen(DrillScreen):
 
 
 def table(record: ExperimentRecord) -> str:
-    """A row for each figure and a column for each arm: the median, with minimum and maximum."""
+    """Return a table of each metric's median, minimum and maximum, with one column per arm."""
     from splitbrain.results.drill.cases import symbol
     from splitbrain.results.experiment.outcome_text import figure_rows
 

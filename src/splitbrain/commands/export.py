@@ -1,4 +1,4 @@
-"""``splitbrain export``: converts a history to EDN or JSON lines."""
+"""``splitbrain export``: converts a history to EDN or JSON Lines."""
 
 from __future__ import annotations
 
@@ -7,36 +7,54 @@ from pathlib import Path
 
 import click
 
+from splitbrain.commands import completers
+from splitbrain.commands.flags import FILE, HISTORY_FORMATS, INDEPENDENT
+from splitbrain.commands.help import Command
 
-@click.command("export")
+
+@click.command(
+    "export",
+    cls=Command,
+    short_help="Convert a history to EDN or JSON Lines.",
+    groups={
+        "Input": ("--from", "--independent", "--key", "--all"),
+        "Output": ("--format", "--output"),
+    },
+    examples=(
+        "splitbrain export store/latest --format edn --output history.edn",
+        "splitbrain export history.edn --format jsonl",
+    ),
+)
 @click.argument("path", metavar="RUN|FILE", type=click.Path(path_type=Path))
 @click.option(
     "--format",
     "format_",
     required=True,
     type=click.Choice(["edn", "jsonl"]),
-    help="edn: Jepsen's; jsonl: splitbrain's own.",
+    help="Output format. Jepsen uses edn, and splitbrain uses jsonl.",
 )
-@click.option(
-    "--output", "-o", type=click.Path(path_type=Path, dir_okay=False), help="Default: stdout."
-)
+@click.option("--output", "-o", type=FILE, help="File to write. Default: stdout.")
 @click.option(
     "--from",
     "source",
+    metavar="FORMAT",
     default="auto",
     show_default=True,
-    help="Format of FILE: jsonl, edn, jepsen-log, etcd-log, kv-text or plume.",
+    shell_complete=completers.choices(*HISTORY_FORMATS),
+    help=f"Format of the input file: {', '.join(HISTORY_FORMATS)}.",
+)
+@INDEPENDENT
+@click.option(
+    "--key",
+    metavar="KEY",
+    help="Export only the operations on this key. In EDN their values are then written without the "
+    "key, as Knossos expects. Default: all keys.",
 )
 @click.option(
-    "--independent/--no-independent",
-    default=None,
-    help="Values of FILE are [key value]. Default: as its reads suggest.",
-)
-@click.option(
-    "--key", help="Only the operations of this key; in EDN with plain values, for Knossos."
-)
-@click.option(
-    "--all", "whole", is_flag=True, help="Keep the harness's own operations in EDN, too."
+    "--all",
+    "whole",
+    is_flag=True,
+    help="Include the harness's internal operations in EDN output.",
 )
 def command(
     path: Path,
@@ -47,7 +65,7 @@ def command(
     key: str | None,
     whole: bool,
 ) -> None:
-    """Write the history of RUN or FILE as EDN or JSON lines."""
+    """Convert the history in a run directory or a file to EDN or JSON Lines."""
     from splitbrain.results.export import export
 
     summary = export(

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from splitbrain.commands import completers
 from splitbrain.contracts.settings import SETTINGS, Setting, size_bytes
 
 if TYPE_CHECKING:
@@ -16,7 +17,7 @@ if TYPE_CHECKING:
 
 
 class NumberRange(click.FloatRange):
-    """A ``click.FloatRange`` that also rejects ``nan``, because such a limit is never reached."""
+    """A ``click.FloatRange`` that also rejects ``nan``, a limit that would never be reached."""
 
     def convert(
         self, value: Any, param: click.Parameter | None, ctx: click.Context | None
@@ -27,12 +28,40 @@ class NumberRange(click.FloatRange):
         return number
 
 
+class RenamedOption(click.Option):
+    """An option with a value that also accepts its old flag, which the help does not show."""
+
+    def __init__(self, *arguments: Any, old_flag: str, **keywords: Any) -> None:
+        super().__init__(*arguments, **keywords)
+        self.old_flag = old_flag
+
+    def add_to_parser(self, parser: Any, ctx: click.Context) -> None:
+        super().add_to_parser(parser, ctx)
+        parser.add_option(obj=self, opts=[self.old_flag], dest=self.name)
+
+
 POSITIVE = NumberRange(min=0, min_open=True)
 FILE = click.Path(path_type=Path, dir_okay=False)
+DIRECTORY = click.Path(path_type=Path, file_okay=False)
+HISTORY_FORMATS = ("auto", "jsonl", "edn", "jepsen-log", "etcd-log", "kv-text", "plume")
+
+_COMPLETERS: Mapping[str, Any] = {
+    "system": completers.names("systems"),
+    "on": completers.names("substrates"),
+    "topology": completers.choices("3dc"),
+    "nemesis": completers.faults,
+    "bugs": completers.bugs,
+    "checks": completers.choices("replicas", "none"),
+    "level": completers.levels,
+    "options": completers.options,
+    **dict.fromkeys(
+        ("hosts_file", "client_program", "faults", "operations", "load"), completers.files
+    ),
+}
 
 
 def setting_option(setting: Setting) -> Callable[[Any], Any]:
-    """The flag for a setting of a test."""
+    """Return the decorator that adds the flag for a test setting."""
     names = [setting.flag, setting.name, *(["-o"] if setting.name == "options" else [])]
     if setting.type is bool:
         return click.option(*names, is_flag=True, help=setting.help)
@@ -45,46 +74,70 @@ def setting_option(setting: Setting) -> Callable[[Any], Any]:
         show_default=bool(setting.default),
         metavar=setting.metavar or None,
         help=setting.help or None,
+        shell_complete=_COMPLETERS.get(setting.name),
     )
 
 
+EXISTING_NODES_FLAGS = (
+    "--endpoints", "--client-program", "--compose", "--container", "--node", "--hosts",
+    "--yes-i-own-these-hosts",
+)  # fmt: skip
+"""The test settings that select an existing cluster or existing hosts."""
+
 RUN = click.argument("run", metavar="RUN", type=click.Path(path_type=Path))
 STORE = click.option(
-    "--store",
-    type=click.Path(path_type=Path, file_okay=False),
+    "--results-dir",
+    "store",
+    cls=RenamedOption,
+    old_flag="--store",
+    type=DIRECTORY,
+    metavar="DIR",
     default=Path("store"),
     show_default=True,
-    help="Directory of runs and drills.",
+    help="Directory in which runs and drills are stored.",
 )
 LOAD = setting_option(SETTINGS["load"])
-JSON = click.option("--json", "as_json", is_flag=True, help="One JSON object on stdout.")
+JSON = click.option(
+    "--json", "as_json", is_flag=True, help="Print the result as one JSON object on stdout."
+)
 JOBS = click.option(
     "--jobs",
     type=click.IntRange(min=1),
-    help="Simulated runs at once (default: as many as this machine has cores and memory for).",
+    metavar="N",
+    help="Number of simulations to run in parallel. Default: as many as cores and memory allow.",
 )
 SHRINK = click.option(
     "--shrink/--no-shrink",
     default=True,
     show_default=True,
-    help="Look for the smallest run that shows a finding.",
+    help="Reduce each failing run to the smallest one that still fails.",
 )
-DRY_RUN = click.option("--dry-run", is_flag=True, help="Print what would be run, and stop.")
+DRY_RUN = click.option("--dry-run", is_flag=True, help="Print the plan without running it.")
+INDEPENDENT = click.option(
+    "--independent/--no-independent",
+    default=None,
+    help="Whether the file's values are [key value] pairs, as in Jepsen's independent tests. "
+    "Default: inferred from its reads.",
+)
+
+RETENTION_FLAGS = ("--keep-runs", "--keep-days", "--keep-size")
 
 
 def retention_options(command: Callable[..., Any]) -> Callable[..., Any]:
     """Add the flags that limit what the results directory keeps."""
-    for name, kind, help_text in (
-        ("--keep-size", str, "Keep the store below this size, such as 2G."),
-        ("--keep-days", click.FloatRange(min=0), "Keep what is younger than this many days."),
-        ("--keep-runs", click.IntRange(min=1), "Keep this many runs and drills of each name."),
+    for name, kind, metavar, help_text in (
+        ("--keep-size", str, "SIZE", "Keep the results directory below this size, such as 2G."),
+        ("--keep-days", click.FloatRange(min=0), "DAYS", "Keep results for this many days."),
+        ("--keep-runs", click.IntRange(min=1), "N", "Keep N results per workload or drill."),
     ):
-        command = click.option(name, type=kind, help=help_text)(command)
+        command = click.option(
+            name, type=kind, metavar=metavar, help=f"{help_text} Default: no limit."
+        )(command)
     return command
 
 
 def retention_of(arguments: Mapping[str, Any]) -> Retention | None:
-    """The limits that the flags of ``retention_options`` set, or None if none was given."""
+    """Return the limits set by the flags of ``retention_options``, or None if none was given."""
     from splitbrain.results.prune import Retention
 
     size = arguments["keep_size"]

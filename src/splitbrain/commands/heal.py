@@ -4,12 +4,22 @@ from __future__ import annotations
 
 import click
 
+from splitbrain.commands.help import Command
 from splitbrain.commands.output import exit_with
 
 
-@click.command("heal")
+@click.command(
+    "heal",
+    cls=Command,
+    short_help="Undo the faults that killed runs left on this machine.",
+    exit_codes={0: "Nothing is left to undo.", 4: "Some changes could not be undone."},
+    examples=("splitbrain heal",),
+)
 def command() -> None:
-    """Undo what killed runs left on this machine; touches nothing else."""
+    """Undo the faults and other changes that killed runs left on this machine.
+
+    Only changes that are recorded in a run's journal are undone. Nothing else is touched.
+    """
     from splitbrain.substrates.heal import heal
 
     report = heal()

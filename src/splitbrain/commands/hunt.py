@@ -10,7 +10,19 @@ from typing import TYPE_CHECKING, Any
 import click
 import msgspec
 
-from splitbrain.commands.flags import JOBS, JSON, LOAD, POSITIVE, SHRINK, STORE, setting_option
+from splitbrain.commands import completers
+from splitbrain.commands.flags import (
+    DIRECTORY,
+    EXISTING_NODES_FLAGS,
+    JOBS,
+    JSON,
+    LOAD,
+    POSITIVE,
+    SHRINK,
+    STORE,
+    setting_option,
+)
+from splitbrain.commands.help import Command
 from splitbrain.commands.output import LiveScreen, exit_with, shrunk_text
 from splitbrain.contracts.settings import SETTINGS, duration_text
 from splitbrain.errors import RequestError
@@ -22,39 +34,80 @@ if TYPE_CHECKING:
     from splitbrain.results.hunts import Finding, HuntOutput
 
 _EXCLUDED_SETTINGS = ("workload", "seed", "faults", "skip_unsupported", "operations", "load")
-"""Settings that a hunt draws itself, or that are options of many commands."""
+"""Settings that a hunt always chooses itself, or that come from shared flags."""
+_DEFAULTS = {"on": "sim", "nemesis": "all", "time_limit": 30}
+"""For the help, the defaults that differ from those of ``splitbrain run``."""
 _TEST_SETTINGS = tuple(
     setting for name, setting in SETTINGS.items() if name not in _EXCLUDED_SETTINGS
 )
 
 
 def _test_settings(command: Callable[..., Any]) -> Callable[..., Any]:
-    """The settings of a test as options without defaults: a hunt draws those that are not given."""
+    """Add the test settings as flags without defaults, so that the hunt can tell which were given."""
     for setting in reversed(_TEST_SETTINGS):
         default = setting.default if setting.default in ((), {}) else None
+        shown_default = _DEFAULTS.get(setting.name, setting.default)
         help_text = (
-            f"{setting.help} Default: simulated." if setting.name == "on" else setting.help
+            f"{setting.help} Default: {shown_default}." if shown_default else setting.help
         )
         optional_setting = msgspec.structs.replace(setting, default=default, help=help_text)
         command = setting_option(optional_setting)(command)
     return command
 
 
-@click.command("hunt")
-@click.argument("workloads", nargs=-1, metavar="[WORKLOAD ...]")
-@click.option(
-    "--minutes", type=POSITIVE, default=10.0, show_default=True, help="Length of the hunt."
+@click.command(
+    "hunt",
+    cls=Command,
+    short_help="Search for bugs with many short, randomized tests.",
+    groups={
+        "Search": ("--minutes", "--seed", "--first", "--shrink", "--jobs", "--dask"),
+        "System under test": ("--system", "--on", "--bug", "--option", "--load"),
+        "Test settings for real nodes": (
+            "--nodes", "--topology", "--time-limit", "--concurrency", "--rate", "--nemesis",
+            "--nemesis-interval", "--level", "--check", "--stop-on-anomaly",
+        ),
+        "Existing clusters and hosts": EXISTING_NODES_FLAGS,
+        "Output": ("--directory", "--results-dir", "--json"),
+    },
+    exit_codes={
+        0: "No failure was found.",
+        1: "A run failed.",
+        3: "Clients did not recover after the faults, or no run reached a verdict.",
+        4: "Runs ended with errors, or the target does not support hunting.",
+    },
+    examples=(
+        "splitbrain hunt --minutes 5",
+        "splitbrain hunt register --bug ack-on-append --first",
+    ),
+)  # fmt: skip
+@click.argument(
+    "workloads",
+    nargs=-1,
+    metavar="[WORKLOAD ...]",
+    shell_complete=completers.names("workloads"),
 )
-@click.option("--seed", type=int, help="Seed of the hunt. Default: drawn and printed.")
-@click.option("--first", is_flag=True, help="End with the first finding.")
+@click.option(
+    "--minutes",
+    type=POSITIVE,
+    metavar="MINUTES",
+    default=10,
+    show_default=True,
+    help="Duration of the hunt.",
+)
+@setting_option(SETTINGS["seed"])
+@click.option("--first", is_flag=True, help="Stop at the first finding.")
 @click.option(
     "--directory",
-    type=click.Path(path_type=Path, file_okay=False),
-    help="What hunts know; the next one goes on from there. Default: hunt in the store.",
+    type=DIRECTORY,
+    metavar="DIR",
+    help="Directory for findings and coverage, from which a later hunt resumes. Default: hunt/ in "
+    "the results directory.",
 )
 @SHRINK
 @click.option(
-    "--dask", metavar="tls://HOST:PORT", help="Hunt on the cluster of this Dask scheduler."
+    "--dask",
+    metavar="tls://HOST:PORT",
+    help="Run the simulations on the cluster of this Dask scheduler. Default: on this machine.",
 )
 @JOBS
 @_test_settings
@@ -74,28 +127,31 @@ def command(
     store: Path,
     **arguments: Any,
 ) -> None:
-    """Look for bugs that nobody has named, in many short simulated runs.
+    """Search for bugs by running many short, randomized simulations.
 
-    Each run draws its workload, cluster and faults from its seed.  A run that fails is repeated,
-    shrunk, and gets a report.  With --on local, or another place of real nodes, one run follows
-    another.
+    Each run chooses its workload, cluster and faults from its seed. Name one or more WORKLOADs to
+    restrict the choice. A failing run is repeated, shrunk and written up in a report.
 
-    Exit code: 0 nothing found; 1 a run failed; 4 runs broke, or this cannot be hunted; 3 clients
-    were not served again, or no run was decided.
+    A simulated hunt accepts only --system, --bug, --option and --load as test settings. On real
+    nodes, for example with --on local, the other settings also apply and runs are sequential.
     """
     from splitbrain.campaigns.drill.matrix import Catalogs
     from splitbrain.campaigns.hunt.configurations import Target
     from splitbrain.campaigns.hunt.execution import Request, run_hunt
     from splitbrain.campaigns.hunt.tasks import why_slow
     from splitbrain.runner.evaluation import worst_exit
+    from splitbrain.runner.specify import options_of
 
     catalogs = Catalogs()
     settings = {
         name: value
         for name, value in arguments.items()
-        if value not in (None, ()) and value is not False  # 0 is a value, but 0 == False
+        if value not in (None, ()) and value is not False  # keep 0, although 0 == False
     }
-    target = Target(workloads, settings, catalogs.of(arguments["load"]))
+    catalog = catalogs.of(arguments["load"])
+    if "options" in settings:
+        settings["options"] = catalog.stored_options(options_of(settings["options"]))
+    target = Target(workloads, settings, catalog)
     request = Request(
         directory=directory or store / "hunt",
         seconds=60 * minutes,
@@ -104,7 +160,7 @@ def command(
         shrink=shrink,
     )
     if dask and not target.simulated:
-        raise RequestError("--dask is for simulated hunts; leave --on out")
+        raise RequestError("--dask supports only simulated hunts; remove --on")
     screen = Screen(as_json=as_json)
     for reason in why_slow() if target.simulated else ():
         click.echo(f"note: {reason}", err=True)
@@ -113,7 +169,10 @@ def command(
     )
     screen.end(request, outcome, target.places)
     if outcome.lost_scheduler:
-        screen.complain(f"the hunt ended early: the Dask scheduler {dask} is gone")
+        screen.complain(
+            f"the hunt ended early, because the connection to the Dask scheduler {dask} was "
+            "lost"
+        )
     exit_with(worst_exit([outcome.exit_code, 4 if outcome.lost_scheduler else 0]))
 
 
@@ -137,7 +196,7 @@ class Screen(LiveScreen):
             self._print(f"undecided  {plural(tally.runs, 'run')}: {reason}")
         if places:
             reached = len(outcome.total.places.keys() & places)
-            self._print(f"places     {reached} of {len(places)} reached so far")
+            self._print(f"coverage   {reached} of {len(places)} coverage points reached so far")
         if outcome.total.runs > knowledge.runs:
             self._print(f"all hunts  {_effort_text(outcome.total)}")
         if outcome.page is not None:
@@ -149,13 +208,13 @@ class Screen(LiveScreen):
 
 def _effort_text(knowledge: Knowledge) -> str:
     return (
-        f"{plural(knowledge.runs, 'run')} of {duration_text(knowledge.simulated_s)} in all, in "
-        f"{duration_text(knowledge.processor_s)} of processor time"
+        f"{plural(knowledge.runs, 'run')} ({duration_text(knowledge.simulated_s)} of test "
+        f"time, {duration_text(knowledge.processor_s)} of CPU time)"
     )
 
 
 def hunt_output(request: Request, outcome: HuntResult, places: Sequence[str]) -> HuntOutput:
-    """The JSON object of a hunt."""
+    """Return the JSON object for a hunt."""
     from splitbrain.results.hunts import HuntOutput
 
     knowledge = outcome.own
@@ -176,41 +235,42 @@ def hunt_output(request: Request, outcome: HuntResult, places: Sequence[str]) ->
 
 
 def figures_text(figures: Figures) -> str:
-    """The progress of a hunt in one line.
+    """Format the progress of a hunt as one line.
 
     >>> from splitbrain.campaigns.hunt.execution import Figures
     >>> figures_text(Figures(seconds=75, runs=120, simulated_s=4000, places=31, findings=1))
-    '  1:15  120 runs of 1 h 6 min in all, 31 places, 1 finding'
+    '  1:15  120 runs (1 h 6 min of test time), 31 coverage points, 1 finding'
     """
     minutes, seconds = divmod(int(figures.seconds), 60)
-    # Real nodes do not report places.
-    places = f"{plural(figures.places, 'place')}, " if figures.places else ""
+    # Real nodes do not report coverage.
+    places = f"{plural(figures.places, 'coverage point')}, " if figures.places else ""
     return (
-        f"{minutes:3}:{seconds:02}  {plural(figures.runs, 'run')} of "
-        f"{duration_text(figures.simulated_s)} in all, {places}"
-        f"{plural(figures.findings, 'finding')}{', shrinking' if figures.followed else ''}"
+        f"{minutes:3}:{seconds:02}  {plural(figures.runs, 'run')} "
+        f"({duration_text(figures.simulated_s)} of test time), "
+        f"{places}{plural(figures.findings, 'finding')}{', shrinking' if figures.followed else ''}"
     )
 
 
 def finding_text(finding: Finding) -> str:
-    """The lines for a finding."""
+    """Format a finding as its verdict, followed by how to reproduce it."""
     if finding.gone:
-        return f"\n{finding.cause}: its run no longer fails"
-    lines = [f"\n{finding.cause}", finding.sentence]
+        return f"\n{finding.cause}: no longer reproduces"
+    lines = [f"\n{finding.cause}", finding.sentence, *finding.details]
     if finding.small is not None:
         lines.append(f"shrunk  to {shrunk_text(finding.small)}")
     if finding.failed < finding.tried or finding.spec.substrate != "sim":
         lines.append(f"fails   in {finding.failed} of {plural(finding.tried, 'run')}")
     elif not finding.identical and finding.tried > 1:
         lines.append(
-            "note    it failed again with another history: something besides the seed counts"
+            "note    the rerun failed with a different history, so the test is not "
+            "deterministic"
         )
     if finding.directory:
         lines.append(f"report  {finding.directory}/report.html")
     if finding.test:
         lines.append(f"test    {finding.test}")
     if finding.command:
-        lines.append(f"again   {finding.command}")
+        lines.append(f"repeat  {finding.command}")
     if finding.spec.substrate != "sim" and finding.kinds and finding.directory:
-        lines.append(f"smaller splitbrain shrink {finding.directory}")
+        lines.append(f"shrink  splitbrain shrink {finding.directory}")
     return "\n".join(lines)

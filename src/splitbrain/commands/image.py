@@ -10,34 +10,50 @@ import click
 import msgspec
 
 from splitbrain.commands.flags import JSON
+from splitbrain.commands.help import CommandGroup
 
 if TYPE_CHECKING:
     from splitbrain.substrates.docker.image import Built
     from splitbrain.substrates.docker.image.base import Step
 
 
-@click.group("image")
+@click.group(
+    "image",
+    cls=CommandGroup,
+    short_help="Build the container image for --on docker.",
+    examples=("splitbrain image build",),
+)
 def command() -> None:
-    """The image in which nodes run in containers."""
+    """Manage the container image that nodes run in with --on docker."""
 
 
-@command.command()
+@command.command(
+    short_help="Build the node image, unless it is up to date.",
+    groups={
+        "Contents": ("--base", "--with", "--operator"),
+        "Build": ("--tag", "--no-cache", "--json"),
+    },
+    examples=("splitbrain image build --with etcd-server,redis-server",),
+)
 @click.option(
-    "--base", metavar="IMAGE", help="Base image. Default: python:3.11-slim, or one made here."
+    "--base",
+    metavar="IMAGE",
+    help="Base image. Default: python:3.11-slim, or a locally built base if that is unavailable.",
 )
 @click.option(
     "--with",
     "packages",
-    metavar="PACKAGES",
+    metavar="PACKAGE,...",
     default="",
-    help="Debian packages to install, separated by commas, such as etcd-server,redis-server.",
+    help="Debian packages to install, such as etcd-server,redis-server. Default: none.",
 )
 @click.option(
     "--tag",
-    help="Tag of the image. Default: splitbrain-node:VERSION (splitbrain-operator with --operator) "
-    "and the packages.",
+    metavar="TAG",
+    help="Tag of the image. Default: splitbrain-node:VERSION (or splitbrain-operator:VERSION with "
+    "--operator), with a suffix for the packages.",
 )
-@click.option("--operator", is_flag=True, help="Install the operator for Kubernetes, too.")
+@click.option("--operator", is_flag=True, help="Also install minitikv's Kubernetes operator.")
 @click.option("--no-cache", is_flag=True, help="Rebuild every layer.")
 @JSON
 def build(
@@ -48,7 +64,7 @@ def build(
     no_cache: bool,
     as_json: bool,
 ) -> None:
-    """Build the image from this splitbrain, unless it is up to date."""
+    """Build the node image from this installation of splitbrain, unless it is up to date."""
     from splitbrain.substrates.docker.image import timed_build
     from splitbrain.substrates.wheels import NODES
     from splitbrain.systems.minitikv.operator_image import OPERATOR_VARIANT
@@ -66,11 +82,11 @@ def build(
         return
     image = result.image
     status = f"built in {result.seconds:.1f} s" if result.steps else "up to date"
-    click.echo(f"{image.tag}: {image.size_bytes / 1e6:.0f} MB on {image.base}, {status}")
+    click.echo(f"{image.tag}: {image.size_bytes / 1e6:.0f} MB, based on {image.base}, {status}")
 
 
 def _print_step(step: Step) -> None:
-    """Print a line for each finished step; in a terminal, also for the current one."""
+    """Print a line for each finished step. On a terminal, also show the current step."""
     if step.name == "note":
         click.echo(f"note: {step.words}", err=True)
     elif step.seconds is not None:

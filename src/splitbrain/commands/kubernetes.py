@@ -4,28 +4,39 @@ from __future__ import annotations
 
 import click
 
+from splitbrain.commands.help import Command
 from splitbrain.errors import NotInstalled
 
 
-@click.command("kubernetes")
+@click.command(
+    "kubernetes",
+    cls=Command,
+    short_help="Print the manifests of minitikv's Kubernetes operator.",
+    examples=("splitbrain kubernetes --image registry.example/minitikv | kubectl apply -f -",),
+)
 @click.option(
     "--image",
     required=True,
-    help="Image of the operator and of the clusters' nodes, where the cluster can pull it.",
+    metavar="IMAGE",
+    help="Image for the operator and the minitikv nodes. Kubernetes must be able to pull it.",
 )
 @click.option(
     "--namespace",
+    metavar="NAME",
     default="default",
     show_default=True,
-    help="Where the operator runs, and whose clusters it looks after.",
+    help="Namespace in which the operator runs and manages clusters.",
 )
 def command(image: str, namespace: str) -> None:
-    """Print the manifests of the operator for Kubernetes, for kubectl apply -f -."""
+    """Print the Kubernetes manifests that install the minitikv operator.
+
+    Pipe the output to 'kubectl apply -f -'.
+    """
     try:
         import yaml
     except ImportError:
         raise NotInstalled(
-            "the package pyyaml is missing: pip install 'splitbrain[kubernetes]'"
+            "the Python package pyyaml is missing; run pip install 'splitbrain[kubernetes]'"
         ) from None
     from splitbrain.systems.minitikv.kubernetes.manifests import manifests
 

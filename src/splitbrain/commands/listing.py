@@ -1,4 +1,4 @@
-"""``splitbrain list``: names of workloads, faults, bugs and so on, each with a one-line description."""
+"""``splitbrain list``: lists workloads, faults, bugs and other names, with their descriptions."""
 
 from __future__ import annotations
 
@@ -9,7 +9,10 @@ from typing import TYPE_CHECKING
 
 import click
 
-from splitbrain.commands.flags import JSON, LOAD
+from splitbrain.commands import completers
+from splitbrain.commands.flags import DIRECTORY, JSON, LOAD
+from splitbrain.commands.help import Command
+from splitbrain.contracts.option import STANDARD_NAMES
 from splitbrain.contracts.settings import SETTINGS
 from splitbrain.errors import RequestError, UnknownName
 from splitbrain.results.text import plural
@@ -22,19 +25,22 @@ if TYPE_CHECKING:
 
 KINDS = (
     "workloads",
-    "nemeses",
-    "checkers",
-    "models",
     "systems",
     "substrates",
-    "bugs",
+    "faults",
     "options",
+    "models",
+    "checkers",
+    "anomalies",
+    "bugs",
     "failpoints",
-    "places",
-    "moments",
+    "coverage-points",
+    "trigger-points",
     "drills",
     "experiments",
 )
+_OLD_KINDS = {"nemeses": "faults", "places": "coverage-points", "moments": "trigger-points"}
+"""Older names that are still accepted. JSON output uses the name that was given as its key."""
 
 FIELDS = ("name", "description")
 BUG_FIELDS = ("name", "id", "found", "anomalies", "command")
@@ -42,35 +48,47 @@ BUG_FIELDS = ("name", "id", "found", "anomalies", "command")
 _HUNT_DIRECTORY = Path("store", "hunt")
 
 
-@click.command("list")
-@click.argument("kind")
+@click.command(
+    "list",
+    cls=Command,
+    short_help="List workloads, systems, faults, options and other names.",
+    examples=("splitbrain list faults", "splitbrain list options --system etcd"),
+)
+@click.argument("kind", shell_complete=completers.choices(*KINDS))
 @click.option(
     "--directory",
-    type=click.Path(path_type=Path, file_okay=False),
-    help="For places: tell which the hunts of this directory reached. Default: store/hunt.",
+    type=DIRECTORY,
+    metavar="DIR",
+    help="For coverage-points, show how often the hunts in this directory reached each one. "
+    "Default: store/hunt.",
 )
-@click.option("--system", metavar="NAME", help="For options: omit those of other systems.")
+@click.option(
+    "--system",
+    metavar="NAME",
+    shell_complete=completers.names("systems"),
+    help="For options, show only those that apply to this system. Default: all systems.",
+)
 @JSON
 @LOAD
 def command(
     kind: str, directory: Path | None, system: str | None, as_json: bool, load: tuple[str, ...]
 ) -> None:
-    """List what there is of a KIND.
+    """List the available names of one KIND, with a description of each.
 
-    The kinds: workloads, nemeses, checkers, models, systems, substrates, bugs, options, failpoints,
-    places, moments, drills, experiments.
+    KIND is one of workloads, systems, substrates, faults, options, models, checkers, anomalies,
+    bugs, failpoints, coverage-points, trigger-points, drills or experiments.
     """
     from splitbrain.runner import catalog as catalogs
 
     catalog = catalogs.load(load, catalogs.builtin())
     rows = listing(kind, catalog)
     if system is not None and kind != "options":
-        raise RequestError("--system is for `list options`; leave it out")
-    if kind == "places":
-        _print_places(rows, directory, catalog, as_json=as_json)
+        raise RequestError("--system applies only to 'list options'; remove it")
+    if _OLD_KINDS.get(kind, kind) == "coverage-points":
+        _print_coverage(rows, directory, catalog, json_key=kind if as_json else None)
         return
     if directory is not None:
-        raise RequestError("--directory is for `list places`; leave it out")
+        raise RequestError("--directory applies only to 'list coverage-points'; remove it")
     if kind == "options":
         _print_options(catalog, system, as_json=as_json)
         return
@@ -79,8 +97,8 @@ def command(
         click.echo(json.dumps({kind: [dict(zip(fields, row, strict=True)) for row in rows]}))
         return
     if kind == "bugs":
-        for name, short, share, anomalies, run in rows:
-            click.echo(f"{name} ({short}): {anomalies}; found with {share}\n    {run}")
+        for name, short, seeds, anomalies, run in rows:
+            click.echo(f"{name} ({short}): causes {anomalies}; found by {seeds}\n    {run}")
         return
     width = max((len(row[0]) for row in rows), default=0)
     for row in rows:
@@ -98,18 +116,24 @@ def _print_options(catalog: Catalog, system: str | None, *, as_json: bool) -> No
         click.echo("\n".join(lines(found)))
 
 
-def _print_places(
-    rows: Sequence[tuple[str, ...]], directory: Path | None, catalog: Catalog, *, as_json: bool
+def _print_coverage(
+    rows: Sequence[tuple[str, ...]],
+    directory: Path | None,
+    catalog: Catalog,
+    *,
+    json_key: str | None,
 ) -> None:
-    """``list places``: each with the number of runs that reached it, if there were hunts."""
+    """Print the coverage points and, if hunts have run, how many runs reached each one."""
     from splitbrain.campaigns.hunt.records import Records, coverage
 
     records = Records(directory or _HUNT_DIRECTORY)
     if directory is not None and not records.file.exists():
-        raise RequestError(f"--directory {directory}: there is no {records.file.name} in it")
+        raise RequestError(
+            f"--directory {directory} is not a hunt directory (it has no {records.file.name})"
+        )
     knowledge = records.read()
     places = {place.name: place for place in coverage(knowledge, catalog)}
-    if as_json:
+    if json_key is not None:
         entries = [
             {
                 "name": name,
@@ -120,7 +144,7 @@ def _print_places(
         ]
         never_reached = [name for name, place in places.items() if place.is_missed]
         click.echo(
-            json.dumps({"places": entries, "never_reached": never_reached if places else None})
+            json.dumps({json_key: entries, "never_reached": never_reached if places else None})
         )
         return
     width = max((len(name) for name, _ in rows), default=0)
@@ -129,8 +153,8 @@ def _print_places(
         click.echo(f"{name:{width}}  {visits}{text}")
     if places:
         missed = ", ".join(name for name, place in places.items() if place.is_missed)
-        hunts = f"{plural(knowledge.runs, 'run')} of {records.directory}"
-        click.echo(f"\nnever reached in {hunts}: {missed or 'none'}")
+        hunts = f"{plural(knowledge.runs, 'run')} recorded in {records.directory}"
+        click.echo(f"\nnever reached in the {hunts}: {missed or 'none'}")
 
 
 def _visits_text(place: PlaceCoverage | None) -> str:
@@ -140,14 +164,15 @@ def _visits_text(place: PlaceCoverage | None) -> str:
 
 
 def listing(kind: str, catalog: Catalog) -> Sequence[tuple[str, ...]]:
-    """Rows of name and description, for bugs of ``BUG_FIELDS``."""
+    """Return rows of name and description, or of ``BUG_FIELDS`` for bugs."""
     from splitbrain.campaigns.drill.matrix import shipped
     from splitbrain.commands.option_listing import entries
     from splitbrain.contracts.discovery import Table
     from splitbrain.contracts.system import with_defaults
 
+    kind = _OLD_KINDS.get(kind, kind)
     if kind not in KINDS:
-        raise UnknownName("kind of list", kind, KINDS)
+        raise UnknownName("list kind", kind, KINDS)
     if kind == "bugs":
         return [
             (
@@ -160,21 +185,25 @@ def listing(kind: str, catalog: Catalog) -> Sequence[tuple[str, ...]]:
             for name in sorted(catalog.systems)
             for bug in _bugs(catalog.systems[name]())
         ]
+    if kind == "anomalies":
+        from splitbrain.checkers.kind_descriptions import DESCRIPTIONS
+
+        return [(name, each.description) for name, each in DESCRIPTIONS.items()]
     if kind == "failpoints":
         tables = Table[str]("FAILPOINTS", "nemesis.faults").by_module().values()
         return [row for table in tables for row in table.items()]
-    if kind in ("places", "moments"):
+    if kind in ("coverage-points", "trigger-points"):
         return [
             (place.name, _description(place))
             for make in catalog.systems.values()
             for place in with_defaults(make()).places.values()
-            if place.moment or kind == "places"
+            if place.moment or kind == "coverage-points"
         ]
     if kind in ("drills", "experiments"):
         return [*shipped(kind).items()]
     if kind == "options":
-        return sorted((entry.name, entry.option.told()) for entry in entries(catalog))
-    if kind == "nemeses":
+        return sorted((entry.name, entry.option.describe()) for entry in entries(catalog))
+    if kind == "faults":
         from splitbrain.runner.faults import bundled_faults, plugin_faults  # loads asyncio
 
         faults = {**bundled_faults().nemeses, **plugin_faults(catalog.families)}
@@ -185,22 +214,22 @@ def listing(kind: str, catalog: Catalog) -> Sequence[tuple[str, ...]]:
 
 
 def _description(place: CoveragePoint) -> str:
-    """The state, and why no run reaches it.
+    """Describe a coverage point, including the reason if it is unreachable.
 
     >>> from splitbrain.env.coverage import CoveragePoint
-    >>> _description(CoveragePoint("toy-late", "it comes late", prevented="it is always first"))
-    'it comes late (prevented: it is always first)'
+    >>> _description(CoveragePoint("toy-late", "a reply is late", prevented="replies are instant"))
+    'a reply is late (unreachable: replies are instant)'
     """
-    return place.description + (f" (prevented: {place.prevented})" if place.prevented else "")
+    return place.description + (f" (unreachable: {place.prevented})" if place.prevented else "")
 
 
 def summary_of(factory: object, product: str = "") -> str:
-    """The first line of its docstring, written as an entry of a list.
+    """Return the first line of a factory's docstring, formatted as a list entry.
 
-    The first letter is lowered, except in a name: ``product``, or a word with more capitals.
+    The first letter is lowercased, unless the first word is ``product`` or has other capitals.
 
     >>> summary_of(listing), summary_of(lambda: None)
-    ('rows of name and description, for bugs of ``BUG_FIELDS``', '')
+    ('return rows of name and description, or of ``BUG_FIELDS`` for bugs', '')
     """
     line = (getattr(factory, "func", factory).__doc__ or "").strip().split("\n")[0].rstrip(".")
     first_word = line.partition(" ")[0].rstrip(":,")
@@ -225,7 +254,7 @@ def bug_command(bug: Bug, *, seed: int | str = "N") -> str:
         else:
             parts.append(f"{flags[field]} {value:g}")
     for name, value in bug.options.items():
-        word = str(value).lower() if isinstance(value, bool) else value
-        parts.append(f"--option {name}={word}")
+        text = str(value).lower() if isinstance(value, bool) else value
+        parts.append(f"--option {STANDARD_NAMES.get(name, name)}={text}")
     parts.append(f"--seed {seed}")
     return " ".join(parts)

@@ -8,30 +8,44 @@ from pathlib import Path
 import click
 
 from splitbrain.commands.flags import RUN
+from splitbrain.commands.help import Command
 from splitbrain.commands.output import exit_with
 from splitbrain.errors import RequestError
 
 
-@click.command("mark")
+@click.command(
+    "mark",
+    cls=Command,
+    short_help="Record a fault that you cause during a running test.",
+    examples=(
+        "splitbrain mark store/latest failover -- ./failover.sh",
+        "splitbrain mark store/latest maintenance",
+        "splitbrain mark store/latest maintenance --over",
+    ),
+)
 @RUN
 @click.argument("fault")
 @click.argument("command", nargs=-1, metavar="[-- COMMAND ...]")
-@click.option("--over", is_flag=True, help="The fault has ended.")
+@click.option("--over", is_flag=True, help="Record that the fault has ended.")
 def command(run: Path, fault: str, command: tuple[str, ...], over: bool) -> None:
-    """Record a FAULT that you cause yourself, such as failover, in a running test.
+    """Record a fault that you cause yourself, such as a failover, in the history of a running test.
 
-    It lasts as long as COMMAND runs, or until you end it with --over.
+    RUN is the test's run directory, and FAULT is a name of your choice. If you give a COMMAND, the
+    fault is active while it runs. Otherwise it is active until you end it with --over.
     """
     from splitbrain.runner.marks import begin, during, end
 
     if command and over:
-        raise RequestError("a command ends its mark by itself; leave --over out")
+        raise RequestError(
+            "--over cannot be used with a command, because the fault ends when the command "
+            "exits"
+        )
     if command:
         exit_with(during(run, fault, command))
     elif over:
         end(run, fault)
     else:
         begin(run, fault)
-        # With the resolved path, as store/latest may be another run by then.
+        # Resolve the path, because store/latest may point to another run by then.
         again = shlex.join(["splitbrain", "mark", str(run.resolve()), fault, "--over"])
-        click.echo(f"{fault} is marked; when it is over: {again}")
+        click.echo(f"marked {fault} as active; to end it, run {again}")

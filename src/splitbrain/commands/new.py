@@ -1,4 +1,4 @@
-"""``splitbrain new system``: writes a plugin for a system and a test of it, both ready to run."""
+"""``splitbrain new system``: generates a working plugin for a system, and a test for it."""
 
 from __future__ import annotations
 
@@ -6,34 +6,45 @@ from pathlib import Path
 
 import click
 
+from splitbrain.commands.help import CommandGroup
 
-@click.group("new")
+
+@click.group(
+    "new",
+    cls=CommandGroup,
+    short_help="Generate starter files for testing your own system.",
+    examples=("splitbrain new system mystore",),
+)
 def command() -> None:
-    """Create files to start from."""
+    """Generate starter files for testing your own system."""
 
 
-@command.command()
+@command.command(
+    short_help="Generate a plugin for your system, and a test for it.",
+    examples=("splitbrain new system mystore", "splitbrain new system mydb --sql --endpoints"),
+)
 @click.argument("name")
 @click.option(
     "--endpoints",
     is_flag=True,
-    help="The system runs already. Default: the test starts its nodes.",
+    help="Connect to an existing cluster. Default: the test starts the nodes.",
 )
 @click.option(
-    "--sql", is_flag=True, help="The system speaks SQL. Default: it has keys and values."
+    "--sql",
+    is_flag=True,
+    help="Generate a plugin for a SQL database. Default: a key-value store.",
 )
 def system(name: str, endpoints: bool, sql: bool) -> None:
-    """Write NAME.py, which starts your system and talks to it, and a test of it.
+    """Generate NAME.py, a plugin that starts your system and connects to it, and a test for it.
 
-    Both work at once, with a small server that comes with splitbrain; put yours in its place.
+    Both files work as generated, against a small bundled server. Edit the parts marked REPLACE to
+    use your system instead.
     """
     from splitbrain.runner import catalog as catalogs
     from splitbrain.skeletons.writer import write_system
 
     files = write_system(name, Path(), catalogs.builtin(), endpoints=endpoints, sql=sql)
     width = len(str(files.test))
-    click.echo(f"{files.plugin!s:{width}}  your system: put yours in where it says REPLACE")
-    click.echo(f"{files.test}  its test: pytest {files.test}")
-    click.echo(
-        f"\nTry it as it is, on a small server that comes with splitbrain:\n\n{files.first}"
-    )
+    click.echo(f"{files.plugin!s:{width}}  the plugin; edit the parts marked REPLACE")
+    click.echo(f"{files.test}  its test; run it with pytest {files.test}")
+    click.echo(f"\nTry it unchanged first, against the small bundled server:\n\n{files.first}")

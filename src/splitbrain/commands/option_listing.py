@@ -1,4 +1,4 @@
-"""The options of a catalog as ``splitbrain list options`` and docs/options.md present them."""
+"""Formats a catalog's options for ``splitbrain list options`` and docs/reference/options.md."""
 
 from __future__ import annotations
 
@@ -22,8 +22,9 @@ class Entry(msgspec.Struct, frozen=True):
     """One option in the listing.
 
     Attributes:
-        systems: the systems that use the option; empty if it does not depend on the system.
-        varies: its declarations have different defaults, so ``option`` has none.
+        name: the option's standard name.
+        systems: the systems that use the option. Empty if it applies to all systems.
+        varies: whether its declarations have different defaults, in which case ``option`` has none.
     """
 
     name: str
@@ -40,7 +41,7 @@ class Entry(msgspec.Struct, frozen=True):
         least, most = option.between or (None, None)
         return {
             "name": self.name,
-            "description": option.told(),
+            "description": option.describe(),
             "owner": option.owner,
             "type": _TYPE_NAMES.get(option.type),
             "values": [value for value in option.one_of or option.some_of if value] or None,
@@ -52,7 +53,7 @@ class Entry(msgspec.Struct, frozen=True):
 
 
 def entries(catalog: Catalog, system: str | None = None) -> list[Entry]:
-    """All options, or all except those of other systems.  General options come first."""
+    """Return all options, or only those that apply to ``system``. General options come first."""
     declarations = defaultdict[str, list[Option]](list)
     packages = defaultdict[str, set[str]](set)
     for module, options in builtin_options().by_module().items():
@@ -69,18 +70,18 @@ def entries(catalog: Catalog, system: str | None = None) -> list[Entry]:
         option = catalog.options[name]
         if option not in declarations[name]:
             own = msgspec.structs.replace(option, owner=option.owner or "plugins")
-            found.append(Entry(name, own))
+            found.append(Entry(catalog.option_name(name), own))
             continue
         users = [systems_of[package] for package in packages[name]]
         systems = set[str]().union(*users) if all(users) and name not in flags else set()
         varies = any(other.default != option.default for other in declarations[name])
         option = option.by_default(None) if varies else option
-        found.append(Entry(name, option, tuple(sorted(systems)), varies))
+        found.append(Entry(catalog.option_name(name), option, tuple(sorted(systems)), varies))
     if system is None:
         return found
     if system not in catalog.systems:
         raise UnknownName("system", system, catalog.systems, loaded=catalog.loaded)
-    # A plugin's system has the options of the bundled system from which it derives.
+    # A plugin's system inherits the options of the bundled system that it extends.
     names = {system}.union(
         *(
             systems_of[_package_of(base.__module__.removeprefix("splitbrain."))]
@@ -95,7 +96,7 @@ def _package_of(module: str) -> str:
 
 
 def by_owner(found: Iterable[Entry]) -> dict[str, list[Entry]]:
-    """The entries of each owner, sorted by name.  Owners keep their order."""
+    """Group the entries by owner, in their original order, and sort each group by name."""
     groups = defaultdict[str, list[Entry]](list)
     for entry in found:
         groups[entry.option.owner].append(entry)
@@ -103,13 +104,13 @@ def by_owner(found: Iterable[Entry]) -> dict[str, list[Entry]]:
 
 
 def lines(found: Iterable[Entry]) -> Iterator[str]:
-    """The text of ``splitbrain list options``."""
+    """Yield the lines of ``splitbrain list options``."""
     for number, (owner, group) in enumerate(by_owner(found).items()):
         yield f"\n{owner}:" if number else f"{owner}:"
         for entry in group:
             default = f"; default: {entry.default_text}" if entry.default_text else ""
             yield _wrap(f"{entry.name}  ({entry.option.values_text()}{default})", "  ")
-            yield _wrap(entry.option.words, " " * 6)
+            yield _wrap(entry.option.description, " " * 6)
 
 
 def _wrap(text: str, indent: str) -> str:

@@ -1,4 +1,4 @@
-"""The output that commands share: errors, verdicts, their JSON objects, and the progress line."""
+"""Output shared by the commands: errors, verdicts, JSON objects and the progress line."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 EXIT_USAGE, EXIT_CANNOT = 2, 4
 _EXCEPTION_MAX = 200
 _OVERLAP_MIN = 0.01
-"""Overlaps of faults are printed only if they last for at least this share of the time."""
+"""Fault overlap is printed only if it covers at least this fraction of the test."""
 _LOG_INTERVAL_S = 10.0
 
 
@@ -35,17 +35,17 @@ def exit_with(code: int) -> NoReturn:
 
 
 def explain(error: BaseException) -> tuple[str, int]:
-    """The message of an error for the user, and its exit code."""
+    """Return the user-facing message for an error, and its exit code."""
     if isinstance(error, SplitbrainError):
         return error.with_notes, error.exit_code
     if isinstance(error, click.UsageError):
         command = error.ctx.command_path if error.ctx is not None else "splitbrain"
         message = " ".join(error.format_message().split()).rstrip(".")
-        return f"{message} ({command} --help tells more)", EXIT_USAGE
+        return f"{message} (see '{command} --help')", EXIT_USAGE
     if isinstance(error, click.ClickException):
         return error.format_message(), EXIT_CANNOT
     if isinstance(error, KeyboardInterrupt | click.Abort):
-        return "interrupted; what was recorded so far can be checked again", EXIT_CANNOT
+        return "interrupted; any history recorded so far can still be checked", EXIT_CANNOT
     return report_unexpected(error), EXIT_CANNOT
 
 
@@ -53,21 +53,20 @@ def explain(error: BaseException) -> tuple[str, int]:
 
 
 def print_finished(finished: RunResult) -> None:
-    """Print the result of a run and, unless it is valid, the command that reproduces it."""
-    click.echo(finished.sentence)
+    """Print a run's verdict and paths. Unless it is valid, also print how to repeat it."""
+    click.echo(str(finished))
     if finished.cause:
-        click.echo(f"why     {finished.cause}")
-    click.echo(
-        f"{finished.operations} operations in {finished.seconds:.1f} s, seed {finished.spec.seed}"
-    )
+        click.echo(f"cause   {finished.cause}")
     earned = finished.result.checkers.get("earned")
     stats = earned.stats if earned is not None else {}
     if finished.overlap >= _OVERLAP_MIN:
         hidden = stats.get("hidden")
         hidden_text = (
-            f"; {' and '.join(hidden)} never showed behind the others" if hidden else ""
+            f"; the effect of {' and '.join(hidden)} was always masked by other faults"
+            if hidden
+            else ""
         )
-        click.echo(f"faults  overlapped in {finished.overlap:.0%} of the time{hidden_text}")
+        click.echo(f"faults  overlapped for {finished.overlap:.0%} of the test{hidden_text}")
     if stats.get("not_shown"):
         click.echo(f"faults  {_unproven_faults_text(stats['not_shown'])}")
     if finished.exceptions:
@@ -79,30 +78,30 @@ def print_finished(finished: RunResult) -> None:
     click.echo(f"run     {finished.directory}")
     click.echo(f"report  {finished.report}")
     if finished.verdict != "valid":
-        click.echo(f"again   {finished.again}")
+        click.echo(f"repeat  {finished.repeat_command}")
 
 
 def _unproven_faults_text(reasons: Mapping[str, str]) -> str:
-    """The faults that were not shown to take effect, by reason.
+    """List the faults that have no proof of effect, grouped by reason.
 
-    >>> reasons = {"kill": "never came", "merge": "region 2 is whole", "pause": "never came"}
+    >>> reasons = {"kill": "never injected", "merge": "only one region", "pause": "never injected"}
     >>> _unproven_faults_text(reasons)
-    'not shown to take effect: kill, pause (never came); merge (region 2 is whole)'
+    'no proof of effect for kill, pause (never injected); merge (only one region)'
     """
     faults: dict[str, list[str]] = {}
     for name, reason in reasons.items():
         faults.setdefault(reason, []).append(name)
     groups = (f"{', '.join(names)} ({reason})" for reason, names in faults.items())
-    return f"not shown to take effect: {'; '.join(groups)}"
+    return f"no proof of effect for {'; '.join(groups)}"
 
 
 def verdict_counts(verdicts: Iterable[str]) -> str:
-    """How often each verdict occurs, the most frequent one first."""
+    """Format the number of each verdict, most frequent first."""
     return ", ".join(f"{n} {verdict}" for verdict, n in Counter(verdicts).most_common())
 
 
 def shrunk_text(shrunk: Shrunk) -> str:
-    """The numbers of faults, nodes and operations of a shrunk test."""
+    """Format the numbers of faults, nodes and operations in a shrunk test."""
     parts = (
         plural(shrunk.faults, "fault"),
         plural(shrunk.nodes, "node"),
@@ -117,7 +116,7 @@ def pruned_text(pruned: Pruned, *, dry_run: bool = False) -> str:
 
 
 def aligned(rows: Sequence[Sequence[str]]) -> str:
-    """A table as text, with aligned columns.
+    """Format rows as a text table with aligned columns.
 
     >>> print(aligned([("arm", "p99"), ("fixed", "7 ms")]))
     arm    p99
@@ -134,7 +133,7 @@ def aligned(rows: Sequence[Sequence[str]]) -> str:
 
 
 def run_row(finished: RunResult) -> dict[str, Any]:
-    """The JSON object of one run."""
+    """Return the JSON object for one run."""
     row = result_row(
         finished.result,
         finished.sentence,
@@ -142,6 +141,7 @@ def run_row(finished: RunResult) -> dict[str, Any]:
         run=str(finished.directory),
         seed=finished.spec.seed,
         seconds=finished.seconds,
+        details=finished.details,
     )
     return {**row, "overlap": round(finished.overlap, 3), "server": finished.server}
 
@@ -154,8 +154,9 @@ def result_row(
     run: str | None = None,
     seed: int | None = None,
     seconds: float | None = None,
+    details: Sequence[str] = (),
 ) -> dict[str, Any]:
-    """The JSON object of one verdict."""
+    """Return the JSON object for one verdict."""
     from splitbrain.results.stored_result import tried_faults_of
 
     checkers = {name: msgspec.to_builtins(checker) for name, checker in result.checkers.items()}
@@ -165,6 +166,7 @@ def result_row(
     return {
         "verdict": result.verdict,
         "summary": sentence,
+        "details": list(details),
         "reason": result.reason,
         "run": run,
         "seed": seed,
@@ -180,9 +182,10 @@ def result_row(
 def error_row(
     message: str, *, path: str | None = None, seed: int | None = None
 ) -> dict[str, Any]:
-    """The JSON object of an error, with the same keys as the object of a verdict."""
+    """Return the JSON object for an error, which has the same keys as that for a verdict."""
     row: dict[str, Any] = {"verdict": "error", "summary": message, "reason": None, "run": None}
     row |= {
+        "details": [],
         "seed": seed,
         "ops": 0,
         "seconds": None,
@@ -194,7 +197,7 @@ def error_row(
 
 
 def combined_row(rows: list[dict[str, Any]]) -> dict[str, Any]:
-    """The JSON object of several results, with the worst verdict: invalid, error, unknown, valid."""
+    """Combine several results. Verdicts take precedence as invalid, error, unknown, valid."""
     verdicts = [row["verdict"] for row in rows]
     verdict: str = worst(v for v in verdicts if v != "error")
     if "error" in verdicts and verdict != "invalid":
@@ -206,7 +209,7 @@ def combined_row(rows: list[dict[str, Any]]) -> dict[str, Any]:
 
 
 def progress_text(state: Progress, rate: float) -> str:
-    """The text for one progress report.
+    """Format one progress report.
 
     >>> from splitbrain.harness.driver import Progress
     >>> now = Progress(time_s=12.3, phase="main", ops=900, ok=880, fail=12, info=8,
@@ -224,7 +227,7 @@ def progress_text(state: Progress, rate: float) -> str:
 
 
 def _with_counts(names: Sequence[str]) -> list[str]:
-    """Each name once, with its count if it occurs several times.
+    """Deduplicate names, adding a count to those that occur more than once.
 
     >>> _with_counts(["kill", "partition", "kill"])
     ['kill x2', 'partition']
@@ -233,7 +236,7 @@ def _with_counts(names: Sequence[str]) -> list[str]:
 
 
 class LiveLine:
-    """Shows each ``Progress``: rewrites one line in a terminal, else prints a line every 10 s."""
+    """Displays progress by redrawing one line on a terminal, or else by printing every 10 s."""
 
     def __init__(self, stream: TextIO = sys.stderr) -> None:
         self._stream = stream
@@ -252,7 +255,7 @@ class LiveLine:
         self.show(progress_text(state, self._rate), state.time_s)
 
     def show(self, text: str, time_s: float) -> None:
-        """Show the text for that time of the test."""
+        """Display the text. ``time_s`` is the time since the test started."""
         if self._is_terminal:
             text = text[: shutil.get_terminal_size().columns - 1]
             self._write("\r" + text.ljust(self._width))
@@ -262,7 +265,7 @@ class LiveLine:
             self._write(text + "\n")
 
     def restart(self) -> None:
-        """Reset for the next test, whose time starts from 0."""
+        """Reset the line for the next test, whose clock starts at 0."""
         self.__init__(self._stream)  # type: ignore[misc]
 
     def clear(self) -> None:
@@ -272,7 +275,10 @@ class LiveLine:
             self._width = 0
 
     def _write(self, text: str) -> None:
-        """Write, and stop writing after an error: a closed terminal must not end the test."""
+        """Write the text.
+
+        After an error, stop writing, so that a closed terminal cannot end the test.
+        """
         try:
             self._stream.write(text)
             self._stream.flush()
@@ -281,7 +287,7 @@ class LiveLine:
 
 
 class LiveScreen:
-    """Prints lines above a live line.  With ``--json`` they go to stderr."""
+    """Prints lines above a live progress line. With ``--json``, they go to stderr."""
 
     def __init__(self, *, as_json: bool) -> None:
         self._json = as_json

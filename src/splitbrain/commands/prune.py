@@ -9,21 +9,35 @@ from typing import Any
 import click
 
 from splitbrain.commands.flags import STORE, retention_of, retention_options
+from splitbrain.commands.help import Command
 from splitbrain.commands.output import pruned_text
 from splitbrain.errors import RequestError
 
 
-@click.command("prune")
+@click.command(
+    "prune",
+    cls=Command,
+    short_help="Remove old runs and drills from the results directory.",
+    examples=("splitbrain prune --keep-runs 20 --keep-size 2G --dry-run",),
+)
 @retention_options
-@click.option("--dry-run", is_flag=True, help="Print what would be removed, and stop.")
+@click.option(
+    "--dry-run", is_flag=True, help="Print what would be removed without removing it."
+)
 @STORE
 def command(store: Path, dry_run: bool, **arguments: Any) -> None:
-    """Remove old runs and drills; never the latest failure, unfinished runs or foreign files."""
+    """Remove old runs and drills from the results directory.
+
+    At least one limit is required. The latest failure, unfinished runs, and files that splitbrain
+    did not create are never removed.
+    """
     from splitbrain.results.prune import prune
 
     retention = retention_of(arguments)
     if retention is None:
-        raise RequestError("say what to keep: --keep-runs, --keep-days or --keep-size")
+        raise RequestError(
+            "no limit was specified; use --keep-runs, --keep-days or --keep-size"
+        )
     now_s = datetime.now(UTC).timestamp()
     pruned = prune(store, retention, now_s=now_s, dry_run=dry_run)
     for entry in pruned.removed:

@@ -8,22 +8,27 @@ import click
 import msgspec
 
 from splitbrain.commands.flags import JSON, LOAD, RUN, STORE
+from splitbrain.commands.help import Command
 from splitbrain.commands.output import exit_with, print_finished
 from splitbrain.results.text import plural
 
 
-@click.command("replay")
+@click.command(
+    "replay",
+    cls=Command,
+    short_help="Repeat a stored run and compare the results.",
+    exit_codes={0: "The replay matches the stored run.", 1: "The replay differs."},
+    examples=("splitbrain replay store/latest",),
+)
 @RUN
 @STORE
 @LOAD
 @JSON
 def command(run: Path, store: Path, load: tuple[str, ...], as_json: bool) -> None:
-    """Repeat RUN, and compare.
+    """Repeat the stored run in the directory RUN, and compare the results.
 
-    A simulated run must give the same history, byte for byte, or the first other event is shown.
-    On real nodes the same faults and operations come again, and the verdicts are compared.
-
-    Exit code: 0 the same; 1 different.
+    A simulated run must produce an identical history. If it does not, the first differing event is
+    shown. On real nodes, the same faults and operations are replayed and the verdicts are compared.
     """
     from splitbrain.campaigns.replay import replay, stored_catalog
 
@@ -36,10 +41,12 @@ def command(run: Path, store: Path, load: tuple[str, ...], as_json: bool) -> Non
         click.echo(f"before  {replayed.before}\nnow     {replayed.now}")
     elif difference is None:
         more = f" ({replayed.partial})" if replayed.partial else ""
-        click.echo(f"the same history: {plural(replayed.events, 'event')}, byte for byte{more}")
+        click.echo(
+            f"the history is identical: {plural(replayed.events, 'event')}, byte for byte{more}"
+        )
     else:
-        click.echo(f"event {difference.index} differs; all before it are the same")
-        click.echo(f"stored  {difference.stored or 'no further event'}")
-        click.echo(f"now     {difference.repeated or 'no further event'}")
-        click.echo(f"why     {difference.why}")
+        click.echo(f"the histories first differ at event {difference.index}")
+        click.echo(f"stored  {difference.stored or '(end of history)'}")
+        click.echo(f"now     {difference.repeated or '(end of history)'}")
+        click.echo(f"cause   {difference.why}")
     exit_with(0 if replayed.outcome == "same" else 1)

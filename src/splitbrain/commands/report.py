@@ -1,4 +1,4 @@
-"""``splitbrain report``: writes the HTML report of a stored run again."""
+"""``splitbrain report``: regenerates the HTML report of a stored run."""
 
 from __future__ import annotations
 
@@ -7,16 +7,26 @@ from pathlib import Path
 import click
 
 from splitbrain.commands.flags import LOAD
+from splitbrain.commands.help import Command
 
 
-@click.command("report")
+@click.command(
+    "report",
+    cls=Command,
+    short_help="Regenerate the HTML report of a stored run.",
+    examples=("splitbrain report store/latest --output report.html",),
+)
 @click.argument("run_directory", metavar="RUN", type=click.Path(path_type=Path))
 @click.option(
-    "--output", "-o", type=click.Path(path_type=Path), help="Default: RUN/report.html."
+    "--output",
+    "-o",
+    type=click.Path(path_type=Path),
+    metavar="FILE",
+    help="File to write. Default: RUN/report.html.",
 )
 @LOAD
 def command(run_directory: Path, output: Path | None, load: tuple[str, ...]) -> None:
-    """Write the HTML report of a run again, with its stored verdict."""
+    """Regenerate the HTML report of the run in the directory RUN, using its stored verdict."""
     from splitbrain.runner import catalog as catalogs
     from splitbrain.runner.report import rewrite_report
 

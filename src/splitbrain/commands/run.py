@@ -11,7 +11,9 @@ from typing import TYPE_CHECKING, Any, NoReturn
 import click
 import msgspec
 
-from splitbrain.commands.flags import JSON, LOAD, STORE, setting_option
+from splitbrain.commands import completers
+from splitbrain.commands.flags import EXISTING_NODES_FLAGS, JSON, LOAD, STORE, setting_option
+from splitbrain.commands.help import VERDICT_EXIT_CODES, Command
 from splitbrain.commands.output import (
     LiveLine,
     combined_row,
@@ -32,27 +34,53 @@ if TYPE_CHECKING:
 
 
 def _test_settings(command: Callable[..., Any]) -> Callable[..., Any]:
-    """All settings except the workload, which is an argument, and --load, which many commands have."""
+    """Add a flag for each setting, except the workload argument and the shared --load."""
     for setting in reversed(list(SETTINGS.values())):
         if setting.name not in ("workload", "load"):
             command = setting_option(setting)(command)
     return command
 
 
-@click.command("run")
-@click.argument("workload")
+@click.command(
+    "run",
+    cls=Command,
+    short_help="Run a workload under faults and check its history.",
+    groups={
+        "Cluster": ("--system", "--on", "--nodes", "--topology", "--bug", "--option", "--load"),
+        "Workload": (
+            "--time-limit",
+            "--concurrency",
+            "--rate",
+            "--operations",
+            "--seed",
+            "--test-count",
+        ),
+        "Faults": ("--nemesis", "--nemesis-interval", "--faults", "--skip-unsupported"),
+        "Checking": ("--level", "--check", "--stop-on-anomaly"),
+        "Existing clusters and hosts": EXISTING_NODES_FLAGS,
+        "Output": ("--results-dir", "--json", "--dry-run"),
+    },
+    exit_codes=VERDICT_EXIT_CODES,
+    examples=(
+        "splitbrain run register --on sim --nemesis partition,kill --time-limit 20",
+        "splitbrain run append --system postgres --nodes 1 --nemesis kill",
+        "splitbrain run register --system etcd --nemesis all --option keys=3",
+    ),
+)
+@click.argument("workload", shell_complete=completers.names("workloads"))
 @_test_settings
 @click.option(
     "--test-count",
     type=click.IntRange(min=1),
+    metavar="N",
     default=1,
     show_default=True,
-    help="Number of runs, with successive seeds.",
+    help="Number of runs, with consecutive seeds.",
 )
 @click.option(
     "--dry-run",
     is_flag=True,
-    help="Print what would be run (for containers, each command) and stop.",
+    help="Print the test's spec, or the commands that it would execute, without running it.",
 )
 @STORE
 @LOAD
@@ -60,7 +88,12 @@ def _test_settings(command: Callable[..., Any]) -> Callable[..., Any]:
 def command(
     as_json: bool, store: Path, test_count: int, dry_run: bool, **settings: Any
 ) -> None:
-    """Run WORKLOAD against a system while faults are injected, and judge what happened."""
+    """Run a test and check its history.
+
+    splitbrain starts a cluster, runs WORKLOAD against it while injecting faults, checks the
+    recorded history, and writes an HTML report. For the available workloads, see 'splitbrain list
+    workloads'.
+    """
     from splitbrain.runner.request import Request
 
     request = Request(settings, dry_run=dry_run)
@@ -74,7 +107,7 @@ def command(
 
 
 def _print_dry_run(test: Test, *, as_json: bool) -> None:
-    """Print the commands that would be run, or the spec if the test runs no commands."""
+    """Print the commands that the test would execute, or its spec if there are none."""
     from splitbrain.runner.dry_run import rehearse
 
     lines = rehearse(test)
@@ -102,7 +135,7 @@ def announce(spec: TestSpec, outside_model: Iterable[str]) -> None:
     )
     if outside_model:
         names = ", ".join(sorted(outside_model))
-        click.echo(f"outside the fault model: {names}: invalid is expected")
+        click.echo(f"outside the system's fault model: {names}; an invalid verdict is expected")
     for line in left_out_lines(spec):
         click.echo(line)
 
@@ -110,7 +143,7 @@ def announce(spec: TestSpec, outside_model: Iterable[str]) -> None:
 def _run_all(
     request: Request, first_test: Test, count: int, store: Path, *, as_json: bool
 ) -> NoReturn:
-    """Run the test with ``count`` successive seeds; an error in one run does not stop the others."""
+    """Run the test with ``count`` consecutive seeds. An error in one run does not stop the others."""
     from splitbrain.env.signals import Signals
     from splitbrain.runner.evaluation import worst_exit
     from splitbrain.runner.run import Abandoned
@@ -149,7 +182,7 @@ def _run_all(
 
 
 def tally(rows: list[dict[str, Any]], run_count: int) -> str:
-    """The verdicts of several runs in one line.
+    """Summarize the verdicts of several runs in one line.
 
     >>> tally([{"verdict": "valid"}, {"verdict": "valid"}, {"verdict": "unknown"}], 4)
     '3 of 4 runs: 2 valid, 1 unknown'

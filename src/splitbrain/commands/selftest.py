@@ -8,7 +8,9 @@ from typing import TYPE_CHECKING
 import click
 import msgspec
 
-from splitbrain.commands.flags import JOBS, JSON, POSITIVE, SHRINK, STORE
+from splitbrain.commands import completers
+from splitbrain.commands.flags import DIRECTORY, JOBS, JSON, POSITIVE, SHRINK, STORE
+from splitbrain.commands.help import Command
 from splitbrain.commands.hunt import Screen
 from splitbrain.commands.output import exit_with, shrunk_text
 from splitbrain.contracts.settings import duration_text
@@ -19,20 +21,44 @@ if TYPE_CHECKING:
     from splitbrain.results.hunts import Finding, Trial
 
 
-@click.command("selftest")
-@click.argument("bugs", nargs=-1, metavar="[BUG ...]")
+@click.command(
+    "selftest",
+    cls=Command,
+    short_help="Verify that hunts find minitikv's seeded bugs.",
+    groups={
+        "Search": ("--minutes", "--seed", "--shrink", "--jobs"),
+        "Output": ("--directory", "--results-dir", "--json"),
+    },
+    exit_codes={
+        0: "Every bug was found.",
+        1: "A bug was missed.",
+        3: "The self-test was interrupted.",
+    },
+    examples=("splitbrain selftest ack-on-append --minutes 2",),
+)
+@click.argument("bugs", nargs=-1, metavar="[BUG ...]", shell_complete=completers.bugs)
 @click.option(
     "--minutes",
     type=POSITIVE,
-    default=10.0,
+    metavar="MINUTES",
+    default=10,
     show_default=True,
-    help="Processor time for each bug, over all campaigns.",
+    help="CPU time limit for each bug, including time that earlier self-tests spent on it.",
 )
-@click.option("--seed", type=int, default=1, show_default=True, help="Seed of the hunts.")
+@click.option(
+    "--seed",
+    type=int,
+    metavar="N",
+    default=1,
+    show_default=True,
+    help="Random seed, any integer.",
+)
 @click.option(
     "--directory",
-    type=click.Path(path_type=Path, file_okay=False),
-    help="Of the campaign, which goes on where it ended. Default: selftest in the store.",
+    type=DIRECTORY,
+    metavar="DIR",
+    help="Directory for the progress, from which a later self-test resumes. Default: selftest/ in "
+    "the results directory.",
 )
 @SHRINK
 @JOBS
@@ -48,9 +74,10 @@ def command(
     directory: Path | None,
     store: Path,
 ) -> None:
-    """Hunt for each seeded bug of minitikv, knowing nothing but its name.
+    """Verify that hunts find the bugs that are seeded in minitikv.
 
-    Exit code: 0 all were found; 1 one was missed; 3 the campaign was ended early.
+    Each BUG is enabled in turn, and a hunt searches for it without any hint about its workload or
+    faults. By default all bugs are tested; see 'splitbrain list bugs'.
     """
     from splitbrain.campaigns.drill.matrix import Catalogs
     from splitbrain.campaigns.hunt.selftest import bugs_named, hunt_each, hunter, selftest_exit
@@ -84,17 +111,17 @@ def command(
 
 
 class Trials(Screen):
-    """Prints a line for each bug of a campaign."""
+    """Prints one line for each seeded bug."""
 
     def finding(self, finding: Finding) -> None:
-        """Print nothing: the line of the trial contains the finding."""
+        """Print nothing, because the bug's own line includes the finding."""
 
     def trial(self, trial: Trial) -> None:
         self._print(trial_text(trial))
 
 
 def trial_text(trial: Trial) -> str:
-    """The line for a bug's trial."""
+    """Format the result of the hunt for one bug."""
     text = f"{trial.status:6} {trial.bug:36} {duration_text(trial.processor_s):>11}"
     if trial.finding is None:
         return f"{text}  {plural(trial.runs, 'run')}"

@@ -1,4 +1,4 @@
-"""``splitbrain serve``: shows the results directory in a browser."""
+"""``splitbrain serve``: serves a web interface for the results directory."""
 
 from __future__ import annotations
 
@@ -8,44 +8,57 @@ from typing import TYPE_CHECKING
 import click
 
 from splitbrain.commands.flags import STORE
+from splitbrain.commands.help import Command
 
 if TYPE_CHECKING:
     from splitbrain.results.serve.server import ServerAddress
 
 
-@click.command("serve")
+@click.command(
+    "serve",
+    cls=Command,
+    short_help="Browse stored runs in a web interface.",
+    examples=("splitbrain serve", "splitbrain serve --results-dir ci-results --port 9000"),
+)
 @STORE
 @click.option(
     "--host",
+    metavar="ADDRESS",
     default="127.0.0.1",
     show_default=True,
-    help="Name or address to listen at; 0.0.0.0 for all of this machine's.",
+    help="Host name or address to listen on (0.0.0.0: all interfaces).",
 )
 @click.option(
     "--port",
     type=click.IntRange(0, 65535),
+    metavar="PORT",
     default=8080,
     show_default=True,
-    help="0 for any free one.",
+    help="Port to listen on (0: any free port).",
 )
 @click.option(
     "--token",
+    metavar="TOKEN",
     envvar="SPLITBRAIN_TOKEN",
     show_envvar=True,
     default="",
-    help="What visitors need to see anything. Default: none on this machine, a new one beyond it.",
+    help="Access token that every request must present. Default: none on a loopback address, and "
+    "a random token on any other address.",
 )
 @click.option(
     "--allow-host",
     "allowed_hosts",
     multiple=True,
     metavar="NAME",
-    help="Another name by which browsers call this server, such as that of a proxy.",
+    help="Also accept requests for this host name, such as that of a reverse proxy. Can be repeated.",
 )
 def command(
     store: Path, host: str, port: int, token: str, allowed_hosts: tuple[str, ...]
 ) -> None:
-    """Show the runs of a store in the browser, until Ctrl-C: search, compare, watch."""
+    """Serve a web interface for searching, comparing and watching runs.
+
+    The server runs until you press Ctrl-C.
+    """
     from splitbrain.systems.program import need_driver
 
     need_driver("starlette", "serve")
@@ -67,5 +80,5 @@ def command(
 def _announce(address: ServerAddress) -> None:
     click.echo(address.link)
     if address.all_addresses:
-        click.echo("or by any other address of this machine")
-    click.echo("Ctrl-C ends it")
+        click.echo("The server is also reachable at this machine's other addresses.")
+    click.echo("Press Ctrl-C to stop.")

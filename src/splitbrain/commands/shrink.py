@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 import click
 
 from splitbrain.commands.flags import JSON, LOAD, POSITIVE, RUN, STORE
+from splitbrain.commands.help import Command
 from splitbrain.commands.output import LiveLine, exit_with, print_finished, run_row, shrunk_text
 from splitbrain.results.text import plural
 
@@ -18,21 +19,29 @@ if TYPE_CHECKING:
     from splitbrain.results.hunts import Shrunk
 
 
-@click.command("shrink")
+@click.command(
+    "shrink",
+    cls=Command,
+    short_help="Reduce a failing run to a minimal test.",
+    exit_codes={0: "The anomaly was reproduced.", 4: "The anomaly could not be reproduced."},
+    examples=("splitbrain shrink store/latest --minutes 2",),
+)
 @RUN
 @click.option(
     "--minutes",
     type=POSITIVE,
-    default=5.0,
+    metavar="MINUTES",
+    default=5,
     show_default=True,
-    help="Time limit: of processor time if the run was simulated.",
+    help="Time limit for the search. For a simulated run, this is CPU time.",
 )
 @click.option(
     "--attempts",
     type=click.IntRange(min=1),
+    metavar="N",
     default=5,
     show_default=True,
-    help="On real nodes: how often each test is run at most.",
+    help="Maximum number of times to run each candidate test on real nodes.",
 )
 @STORE
 @LOAD
@@ -40,11 +49,10 @@ if TYPE_CHECKING:
 def command(
     run: Path, minutes: float, attempts: int, store: Path, load: tuple[str, ...], as_json: bool
 ) -> None:
-    """Look for a smaller test that ends in the same anomaly as RUN.
+    """Search for a smaller test that produces the same anomaly as the run in the directory RUN.
 
-    It has fewer faults, nodes, clients and operations, its own report, and a pytest file.
-
-    Exit code: 0 if the anomaly came again; 4 if not.
+    The result has fewer faults, nodes, clients and operations. It comes with its own report and a
+    pytest file that reproduces it.
     """
     from splitbrain.campaigns.shrink.execution import shrink_run
 
@@ -75,7 +83,7 @@ def command(
         click.echo(json.dumps(row))
     else:
         print_finished(result.finished)
-        click.echo(f"size    {shrunk_text(shrunk)} ({plural(shrunk.tries, 'test')} to find it)")
+        click.echo(f"shrunk  to {shrunk_text(shrunk)} after {plural(shrunk.tries, 'test')}")
         if shrunk.spec.substrate != "sim":
             click.echo(f"fails   in {result.failed} of {plural(result.tried, 'run')}")
         click.echo(f"test    {result.test}")

@@ -15,7 +15,9 @@ import click
 import msgspec
 from click.core import ParameterSource
 
-from splitbrain.commands.flags import NumberRange
+from splitbrain.commands import completers
+from splitbrain.commands.flags import DIRECTORY, NumberRange
+from splitbrain.commands.help import Command
 
 if TYPE_CHECKING:
     from rich.live import Live
@@ -26,17 +28,44 @@ if TYPE_CHECKING:
 _LOG_INTERVAL_S = 10.0
 
 
-@click.command("up")
+@click.command(
+    "up",
+    cls=Command,
+    short_help="Start a minitikv cluster for your own client.",
+    groups={
+        "Cluster": (
+            "--mode",
+            "--stores",
+            "--pds",
+            "--pd",
+            "--on",
+            "--port-base",
+            "--dir",
+            "--seed",
+        ),
+        "Declarative management": ("--spec", "--dry-run", "--growth"),
+        "MySQL and MongoDB front ends": (
+            "--mysql",
+            "--mongo",
+            "--listen",
+            "--tls-cert",
+            "--tls-key",
+        ),
+        "Output": ("--json",),
+    },
+    examples=("splitbrain up", "splitbrain up --stores 5 --dir data --mysql 3306"),
+)
 @click.option(
     "--mode",
     type=click.Choice(["txn", "raw"]),
     default="txn",
     show_default=True,
-    help="Serve transactional or raw keys, as TiKV does.",
+    help="Serve TiKV's transactional API or its raw key-value API.",
 )
 @click.option(
     "--stores",
     type=click.IntRange(1, 99),
+    metavar="N",
     default=3,
     show_default=True,
     help="Number of stores, each in its own process.",
@@ -46,78 +75,111 @@ _LOG_INTERVAL_S = 10.0
     type=click.Choice(["1", "3"]),
     default="3",
     show_default=True,
-    help="Members of the placement driver.",
+    help="Number of placement driver members.",
 )
 @click.option(
     "--pd",
     type=click.Choice(["apart", "beside"]),
     default="apart",
     show_default=True,
-    help="Members have processes of their own, or share those of stores.",
+    help="Run the placement driver in separate processes (apart), or inside the stores' processes "
+    "(beside).",
 )
 @click.option(
     "--spec",
     "spec_path",
     type=click.Path(path_type=Path, dir_okay=False, exists=True),
     metavar="FILE",
-    help="Keep the cluster as this file declares it, also when the file changes.",
+    help="Keep the cluster in the state that this file declares, and follow changes to the file. "
+    "Default: a fixed cluster.",
 )
 @click.option(
-    "--dry-run", is_flag=True, help="Of --spec: only print the next steps, with their reasons."
+    "--dry-run",
+    is_flag=True,
+    help="With --spec, print the next steps and their reasons without performing them.",
 )
 @click.option(
     "--growth",
     type=NumberRange(0.01, 1000),
     metavar="FACTOR",
-    help="Of --dry-run: print the steps of a simulated week in which data grow by this factor.",
+    help="With --dry-run, print the steps for a simulated week in which the data grows by this "
+    "factor. Default: no simulation.",
 )
-@click.option("--on", default="local", show_default=True, help="Where nodes live: only local.")
+@click.option(
+    "--on",
+    metavar="SUBSTRATE",
+    default="local",
+    show_default=True,
+    shell_complete=completers.choices("local"),
+    help="Substrate on which the nodes run. Only local is supported.",
+)
 @click.option(
     "--port-base",
     type=click.IntRange(1024, 65535),
-    help="Port of the first store; other nodes take the next ones. Default: any free ports.",
+    metavar="PORT",
+    help="Port of the first store. The other nodes use the following ports. Default: any free ports.",
 )
 @click.option(
     "--dir",
     "directory",
-    type=click.Path(path_type=Path, file_okay=False),
-    help="Keep data and logs here, and continue with those that exist. Default: remove them.",
+    type=DIRECTORY,
+    metavar="DIR",
+    help="Keep data and logs in this directory, and resume a cluster that is stored there. Default: "
+    "a temporary directory that is removed on exit.",
 )
 @click.option(
-    "--seed", type=int, default=0, show_default=True, help="Seed of the nodes' randomness."
+    "--seed",
+    type=int,
+    metavar="N",
+    default=0,
+    show_default=True,
+    help="Random seed, any integer.",
 )
 @click.option(
     "--mysql",
     type=click.IntRange(1, 65535),
     metavar="PORT",
-    help="Serve tables to MySQL's clients at this port. Needs splitbrain[sql].",
+    help="Serve the MySQL protocol on this port. Requires splitbrain[sql]. Default: off.",
 )
 @click.option(
     "--mongo",
     type=click.IntRange(1, 65535),
     metavar="PORT",
-    help="Serve the same tables as collections to MongoDB's drivers.",
+    help="Serve the MongoDB protocol on this port, with tables as collections. Default: off.",
 )
 @click.option(
     "--listen",
     default="127.0.0.1",
     show_default=True,
     metavar="ADDRESS",
-    help="Where --mysql and --mongo listen. Others than this machine need TLS and a password in "
-    "the variable SPLITBRAIN_PASSWORD.",
+    help="Address on which --mysql and --mongo listen. A non-loopback address requires TLS and a "
+    "password in the environment variable SPLITBRAIN_PASSWORD.",
 )
 @click.option(
-    "--tls-cert", default="", metavar="FILE", help="Certificate for these servers, in PEM."
+    "--tls-cert",
+    default="",
+    metavar="FILE",
+    shell_complete=completers.files,
+    help="TLS certificate for --mysql and --mongo, in PEM format. Default: no TLS.",
 )
-@click.option("--tls-key", default="", metavar="FILE", help="Its key.")
+@click.option(
+    "--tls-key",
+    default="",
+    metavar="FILE",
+    shell_complete=completers.files,
+    help="Private key for --tls-cert, in PEM format. Default: none.",
+)
 @click.option(
     "--json",
     "as_json",
     is_flag=True,
-    help="One JSON object on stdout, once the cluster serves.",
+    help="Print the addresses as one JSON object on stdout when the cluster is ready.",
 )
 def command(mode: str, stores: int, pds: str, pd: str, as_json: bool, **arguments: Any) -> None:
-    """Start a minitikv for your own client, until Ctrl-C; prints the addresses of PD."""
+    """Start a minitikv cluster for use with your own client.
+
+    The command prints the addresses of the placement driver (PD), and runs until you press Ctrl-C.
+    """
     from splitbrain.cluster.frontends.serving import PASSWORD, ServerOptions
     from splitbrain.systems.minitikv.up.cluster import Form, Shape, bring_up
 
@@ -128,7 +190,9 @@ def command(mode: str, stores: int, pds: str, pd: str, as_json: bool, **argument
 
         _reject_options_of_spec()
         if arguments["growth"] is not None and not dry_run:
-            raise click.UsageError("--growth is simulated: give --dry-run, too")
+            raise click.UsageError(
+                "--growth requires --dry-run, because the growth is only simulated"
+            )
         if dry_run:
             if arguments["growth"] is None:
                 _print_steps(spec, arguments["directory"])
@@ -137,7 +201,7 @@ def command(mode: str, stores: int, pds: str, pd: str, as_json: bool, **argument
             return
         shape = Declared(spec, mode)
     elif dry_run or arguments["growth"] is not None:
-        raise click.UsageError("--dry-run and --growth need --spec FILE")
+        raise click.UsageError("--dry-run and --growth require --spec FILE")
     viewer = (
         _JsonViewer() if as_json else _TableViewer() if sys.stdout.isatty() else _LogViewer()
     )
@@ -166,7 +230,7 @@ def _reject_options_of_spec() -> None:
     for name in ("stores", "pds", "pd"):
         if context.get_parameter_source(name) is ParameterSource.COMMANDLINE:
             raise click.UsageError(
-                f"--{name} and --spec exclude each other: write it in the file"
+                f"--{name} cannot be used with --spec; set it in the spec file instead"
             )
 
 
@@ -177,11 +241,11 @@ def _print_steps(spec: Path, directory: Path | None) -> None:
     for number, step in enumerate(steps, start=1):
         click.echo(f"{number:3}  {step}")
     if not steps:
-        click.echo("nothing to do: the cluster is as specified")
+        click.echo("nothing to do: the cluster already matches the spec")
 
 
 def _print_week(path: Path, growth: float, seed: int) -> None:
-    """Print the steps of a simulated week, and what would happen to a cluster that cannot grow."""
+    """Print the steps of a simulated week, and compare them with a cluster that cannot grow."""
     from splitbrain.systems.minitikv.up.declared import week_of_growth
 
     click.echo("time      stores       data  fullest disk")
@@ -190,10 +254,10 @@ def _print_week(path: Path, growth: float, seed: int) -> None:
 
 
 class _JsonViewer:
-    """Prints for programs: addresses as JSON, events on stderr."""
+    """Prints the addresses as JSON on stdout, and events on stderr."""
 
     def close(self) -> None:
-        """Do nothing: only the table has something to close."""
+        """Do nothing. Only the table viewer needs to be closed."""
 
     def serves(self, served: Served) -> None:
         click.echo(json.dumps(msgspec.to_builtins(served)))
@@ -202,14 +266,14 @@ class _JsonViewer:
         """Print nothing."""
 
     def ended(self, node: str, reason: str) -> None:
-        click.echo(f"{node} ended: {reason}", err=True)
+        click.echo(f"{node} exited: {reason}", err=True)
 
     def stepped(self, line: str) -> None:
         click.echo(line, err=True)
 
 
 class _LogViewer(_JsonViewer):
-    """Prints a line when leaders, regions or stores change, and every 10 s for timestamps."""
+    """Prints a status line when leaders, regions or stores change, and otherwise every 10 s."""
 
     def __init__(self) -> None:
         self._start_s = time.monotonic()
@@ -247,7 +311,7 @@ class _TableViewer(_JsonViewer):
             self._live.stop()
 
     def serves(self, served: Served) -> None:
-        """Print how to connect, and an empty table below."""
+        """Print the connection details, and start the table below them."""
         from rich.live import Live
 
         click.echo(_connection_text(served))
@@ -259,7 +323,7 @@ class _TableViewer(_JsonViewer):
         self._live.update(_status_table(status), refresh=True)
 
     def ended(self, node: str, reason: str) -> None:
-        self.stepped(f"{node} ended: {reason}")
+        self.stepped(f"{node} exited: {reason}")
 
     def stepped(self, line: str) -> None:
         """Print a line above the table."""
@@ -276,11 +340,11 @@ def _connection_text(served: Served) -> str:
         "logs": str(Path(served.directory) / "logs"),
     }
     lines = [f"{name:<9}{value}" for name, value in values.items() if value]
-    return "\n".join((*lines, "Ctrl-C ends it"))
+    return "\n".join((*lines, "Press Ctrl-C to stop."))
 
 
 def _status_line(status: ClusterStatus) -> str:
-    """The cluster's status in one line.
+    """Format the cluster's status as one line.
 
     >>> from splitbrain.systems.minitikv.up.cluster import ClusterStatus, StoreStatus
     >>> one = StoreStatus(node="n1", address="127.0.0.1:1", state="up", regions=2, leaders=2)
@@ -300,7 +364,7 @@ def _status_line(status: ClusterStatus) -> str:
 
 
 def _driver_text(status: ClusterStatus) -> str:
-    """The leader of PD, how many timestamps it has issued, and the last one."""
+    """Describe the PD leader, the number of timestamps that it has issued, and the latest one."""
     if not status.driver:
         return "PD has no leader"
     last_time = datetime.fromtimestamp(status.physical_ms / 1000, UTC)

@@ -1,7 +1,7 @@
 """Typed declarations of the options that ``--option NAME=VALUE`` accepts.
 
-The component that uses options declares them once, as attributes of an ``Options`` class.  The
-attribute gives the name, and its annotation gives the type and the allowed words:
+A component declares its options once, as attributes of an ``Options`` class. The attribute's name
+becomes the option's name, and its annotation defines the type and the allowed values:
 
 >>> from typing import Literal
 >>> class CacheOptions(Options, owner="cache"):
@@ -10,12 +10,13 @@ attribute gives the name, and its annotation gives the type and the allowed word
 >>> CacheOptions.of({"max-entries": 5})
 CacheOptions(max_entries=5, eviction='lru')
 
-The module lists them in its ``OPTIONS`` table, from which the catalog validates and documents them:
+The module lists them in its ``OPTIONS`` table, which the catalog uses to validate and document
+them:
 
 >>> OPTIONS = CacheOptions.declarations()
 >>> OPTIONS["eviction"].check("eviction", "fifo")
 Traceback (most recent call last):
-splitbrain.errors.RequestError: option eviction=fifo: one of lru, random is needed
+splitbrain.errors.RequestError: invalid value fifo for option eviction: expected lru or random
 """
 
 from __future__ import annotations
@@ -42,7 +43,19 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import RequestError, UnknownName
 
 MOST = 1_000_000.0
-"""The upper bound of all numeric options."""
+"""The default upper bound of numeric options."""
+
+STANDARD_NAMES: Final[Mapping[str, str]] = {
+    "answered-share": "min-response-fraction",
+    "moments": "trigger-points",
+    "promise": "guarantee",
+    "retry-tries": "retry-attempts",
+    "tries": "attempts",
+}
+"""The documented name of each option that is declared and stored under an older key.
+
+Users can write either name; see ``Catalog.stored_options``.
+"""
 
 _BOOLEANS: Final = {
     **dict.fromkeys(("true", "yes", "on", "1"), True),
@@ -50,8 +63,20 @@ _BOOLEANS: Final = {
 }
 
 
+def standard_options(spec: TestSpec) -> dict[str, Any]:
+    """Return a spec's options under their documented names, for display.
+
+    If the spec loads plugins, the keys are left unchanged, because a plugin may use one of the names.
+
+    >>> standard_options(TestSpec(workload="register", options={"tries": 2, "keys": 3}))
+    {'attempts': 2, 'keys': 3}
+    """
+    names = {} if spec.load else STANDARD_NAMES
+    return {names.get(key, key): value for key, value in spec.options.items()}
+
+
 def split_list(value: object) -> tuple[str, ...]:
-    """The parts of a comma-separated option.
+    """Split a comma-separated option value into its non-empty parts.
 
     >>> split_list("leader, minority"), split_list(3)
     (('leader', 'minority'), ('3',))
@@ -71,28 +96,28 @@ def milliseconds_by_node(name: str, text: str, nodes: Collection[str]) -> dict[s
         try:
             numbers[node.strip()] = float(number)
         except ValueError:
-            raise RequestError(f"option {name}={text}: write it as NODE=MS,NODE=MS") from None
+            raise _invalid(name, text, "expected NODE=MS,NODE=MS, such as n1=20,n3=5") from None
         if node.strip() not in nodes or not 0 <= numbers[node.strip()] <= 60_000:
-            raise RequestError(
-                f"option {name}: {pair!r} is no node with a number of milliseconds up to 60000"
-            )
+            expected = f"a node ({', '.join(nodes)}) and 0 to 60000 milliseconds"
+            raise _invalid(name, pair, f"expected {expected}")
     return numbers
 
 
 class Option(msgspec.Struct, frozen=True, kw_only=True):
-    """One option and the values that it accepts; without any restriction it accepts every value.
+    """The declaration of one option. Without restrictions, it accepts any value.
 
     Attributes:
-        words: what it does, in one line.
-        default: its value where it is not given; None if there is none, or if ``words`` explain it.
-        between: it must be a number from the first to the second of these.
-        whole: that number must be an integer.
-        one_of: it must be one of these; true and false may be among them.
-        some_of: it must be one or more of these, separated by commas.
-        alone: the value of ``some_of`` that cannot be combined with others.
-        kind: what a value of ``some_of`` is called in the message about an unknown one.
-        type: ``bool``, ``int``, ``float``, ``str`` or ``tuple``; None if the value is used as given.
-        owner: the component that declares it, under which ``list options`` shows it.
+        words: a one-line description; read it as ``description``.
+        default: the default value. None if there is no default, or if the description explains it.
+        between: the inclusive range of a numeric option.
+        whole: whether the number must be an integer; read it as ``is_integer``.
+        one_of: the allowed values, which may include true and false.
+        some_of: the allowed items of a comma-separated list.
+        alone: the item of ``some_of`` that cannot be combined with others; read it as
+            ``exclusive``.
+        kind: the noun for an item of ``some_of`` in the error message about an unknown item.
+        type: ``bool``, ``int``, ``float``, ``str`` or ``tuple``. None leaves the value unconverted.
+        owner: the component that declares the option. ``list options`` groups by it.
     """
 
     words: str
@@ -102,24 +127,42 @@ class Option(msgspec.Struct, frozen=True, kw_only=True):
     one_of: tuple[str, ...] = ()
     some_of: tuple[str, ...] = ()
     alone: str = ""
-    kind: str = "word"
+    kind: str = "value"
     type: Any = None
     owner: str = ""
 
     def by_default(self, value: Any) -> Option:
-        """The same option with another default."""
+        """Return a copy with a different default."""
         return msgspec.structs.replace(self, default=value)
 
-    def told(self) -> str:
-        """The description, with the default in brackets.
+    @property
+    def description(self) -> str:
+        """What the option does, in one line."""
+        return self.words
 
-        >>> Option(words="keys in use at once", default=6).told()
-        'keys in use at once (6)'
+    @property
+    def is_integer(self) -> bool:
+        """Whether the value must be an integer."""
+        return self.whole
+
+    @property
+    def exclusive(self) -> str:
+        """The item of ``some_of`` that cannot be combined with others, or ""."""
+        return self.alone
+
+    def describe(self) -> str:
+        """Return the description, followed by the default in parentheses.
+
+        >>> Option(words="Number of keys.", default=6).describe()
+        'Number of keys. (6)'
         """
-        return f"{self.words} ({self.default_text()})" if self.default_text() else self.words
+        default = self.default_text()
+        return f"{self.description} ({default})" if default else self.description
+
+    told = describe  # the name in the first release
 
     def default_text(self) -> str:
-        """The default as it is written on the command line; empty if there is none."""
+        """Return the default as it is written on the command line, or "" if there is none."""
         match self.default:
             case None:
                 return ""
@@ -132,7 +175,7 @@ class Option(msgspec.Struct, frozen=True, kw_only=True):
         return str(self.default)
 
     def values_text(self) -> str:
-        """The allowed values, for documentation.
+        """Describe the allowed values, for documentation.
 
         >>> Option(words="", between=(1, math.inf), whole=True).values_text()
         'integer of at least 1'
@@ -143,11 +186,11 @@ class Option(msgspec.Struct, frozen=True, kw_only=True):
             *others, last = filter(None, self.one_of)
             return f"{', '.join(others)} or {last}" if others else last
         if self.between is not None:
-            return f"{'integer' if self.whole else 'number'} {self._range()}"
+            return f"{'integer' if self.is_integer else 'number'} {self._range()}"
         return {str: "text", tuple: "comma-separated list"}.get(self.type, "any value")
 
     def check(self, name: str, value: Any) -> None:
-        """Refuse (RequestError) a value that this option, called ``name``, does not accept."""
+        """Raise RequestError if ``value`` is not allowed. ``name`` is used in the message."""
         if self.some_of:
             self._check_choices(name, value)
         if self.type is bool:
@@ -156,20 +199,19 @@ class Option(msgspec.Struct, frozen=True, kw_only=True):
             self.one_of
             and (str(value).lower() if isinstance(value, bool) else value) not in self.one_of
         ):
-            allowed = ", ".join(self.one_of)
-            raise RequestError(f"option {name}={value}: one of {allowed} is needed")
+            raise _invalid(name, value, f"expected {self.values_text()}")
         if self.between is not None:
             least, most = self.between
             number = value if isinstance(value, int | float) else math.nan
-            # ``convert`` turns 1e6 into an int, but an option without a type is used as given.
-            is_whole = isinstance(value, int) or (self.type is int and number % 1 == 0)
-            fits = least <= number <= most and (is_whole or not self.whole)
+            # ``convert`` turns 1e6 into an int, but only if the option has a type.
+            is_integer = isinstance(value, int) or (self.type is int and number % 1 == 0)
+            fits = least <= number <= most and (is_integer or not self.is_integer)
             if isinstance(value, bool) or not fits:
-                noun = "a whole number" if self.whole else "a number"
-                raise RequestError(f"option {name}={value}: {noun} {self._range()} is needed")
+                noun = "an integer" if self.is_integer else "a number"
+                raise _invalid(name, value, f"expected {noun} {self._range()}")
 
     def convert(self, name: str, value: Any) -> Any:
-        """The value in the option's type.  Ranges are not checked, so that stored runs still open."""
+        """Convert a value to the option's type. Ranges are not checked, so that old runs still load."""
         if value is None or self.type is None:
             return value
         if self.type is tuple:
@@ -180,8 +222,8 @@ class Option(msgspec.Struct, frozen=True, kw_only=True):
                 return _BOOLEANS[text.lower()]
             return text if self.type is str else self.type(value)
         except (KeyError, ValueError, OverflowError):
-            expected = "one of true, false" if self.type is bool else "a number"
-            raise RequestError(f"option {name}={value}: {expected} is needed") from None
+            expected = "true or false" if self.type is bool else "a number"
+            raise _invalid(name, value, f"expected {expected}") from None
 
     def _range(self) -> str:
         least, most = self.between or (0, MOST)
@@ -192,16 +234,20 @@ class Option(msgspec.Struct, frozen=True, kw_only=True):
     def _check_choices(self, name: str, value: Any) -> None:
         choices = split_list(value)
         if not choices:
-            allowed = ", ".join(self.some_of)
-            raise RequestError(f"option {name}={value}: one or more of {allowed} are needed")
-        if self.alone in choices and len(choices) > 1:
-            raise RequestError(
-                f"option {name}={value}: {self.alone} cannot be joined with others"
+            raise _invalid(name, value, f"expected {self.values_text()}")
+        if self.exclusive in choices and len(choices) > 1:
+            raise _invalid(
+                name, value, f"{self.exclusive} cannot be combined with other values"
             )
         for choice in choices:
             if choice not in self.some_of:
                 problem = UnknownName(self.kind, choice, self.some_of)
-                raise RequestError(f"option {name}={value}: {problem}")
+                raise _invalid(name, value, str(problem))
+
+
+def _invalid(name: str, value: object, problem: str) -> RequestError:
+    text = str(value).lower() if isinstance(value, bool) else str(value) or "''"
+    return RequestError(f"invalid value {text} for option {name}: {problem}")
 
 
 def option(
@@ -212,19 +258,19 @@ def option(
     one_of: tuple[str, ...] = (),
     some_of: tuple[str, ...] = (),
     alone: str = "",
-    kind: str = "word",
+    kind: str = "value",
 ) -> Any:
     """Declare an attribute of an ``Options`` class.
 
     Args:
-        default: the value if the option is not given.  Use None, and annotate ``TYPE | None``, if the
-            default is computed or if it matters whether the option was given.
-        help: a sentence that makes sense on its own.  The default and the range are added to it.
-        between: the smallest and the largest allowed number; by default 0 and ``MOST``.
-        one_of: the allowed words of a ``str``, if they cannot be written as a ``Literal``.
-        some_of: the allowed words of a ``tuple[str, ...]``, which is given with commas.
-        alone: the word of ``some_of`` that cannot be combined with others.
-        kind: what error messages call a word of ``some_of``, such as "shape".
+        default: the default value. Use None, and annotate ``TYPE | None``, if the default is
+            computed or if it matters whether the option was given.
+        help: a sentence that makes sense on its own. Listings add the default and the range.
+        between: the smallest and largest allowed number. The default is 0 to 1,000,000.
+        one_of: the allowed values of a ``str``, if they cannot be written as a ``Literal``.
+        some_of: the allowed items of a ``tuple[str, ...]``, which users separate with commas.
+        alone: the item of ``some_of`` that cannot be combined with others.
+        kind: the noun for an item of ``some_of`` in error messages, such as "shape".
     """
     return _Attribute(
         Option(
@@ -240,10 +286,10 @@ def option(
 
 
 class _Attribute:
-    """An option as an attribute.
+    """The descriptor behind an option attribute.
 
-    The value is converted when it is first read.  Until then it may have any type, because a plugin
-    may have declared an option of the same name.
+    The value is converted on first access. Until then it may have any type, because a plugin may
+    have declared a different option with the same name.
     """
 
     def __init__(self, declared: Option) -> None:
@@ -291,12 +337,12 @@ class Options:
                 setattr(cls, attribute, replacement)
 
     def __init__(self, **values: Any) -> None:
-        """Take values by attribute name; the other options get their defaults."""
+        """Create an instance from values keyed by attribute name. Other options get their defaults."""
         vars(self)["_values"] = self.named(**values)
 
     @classmethod
     def of(cls, source: TestSpec | Mapping[str, Any], /, **defaults: Any) -> Self:
-        """The values in a spec or in its ``options``.  Keyword arguments replace declared defaults."""
+        """Read the options from a spec or a mapping. Keyword arguments override declared defaults."""
         given = source.options if isinstance(source, TestSpec) else source
         options = cls.__new__(cls)
         vars(options)["_values"] = {**cls.named(**defaults), **given}
@@ -304,18 +350,18 @@ class Options:
 
     @classmethod
     def given(cls, source: TestSpec | Mapping[str, Any], /) -> Self:
-        """Like ``of``, but every option that is not given is None."""
+        """Read the options as ``of`` does, but use None for every option that was not given."""
         given = source.options if isinstance(source, TestSpec) else source
         return cls.of({**dict.fromkeys(cls._declarations()), **given})
 
     @classmethod
     def declarations(cls) -> dict[str, Option]:
-        """The options by their names on the command line, for a module's ``OPTIONS`` table."""
+        """Return the declarations by option name, for a module's ``OPTIONS`` table."""
         return dict(cls._declarations())
 
     @classmethod
     def named(cls, **values: Any) -> dict[str, Any]:
-        """Values by their names on the command line, for the ``options`` of a new spec."""
+        """Convert attribute names to option names, for the ``options`` of a new spec."""
         named = {attribute.replace("_", "-"): value for attribute, value in values.items()}
         if unknown := named.keys() - cls._declarations().keys():
             raise TypeError(f"{cls.__name__} has no option {min(unknown)!r}")
@@ -342,7 +388,7 @@ class Options:
 
 
 def _with_type(declared: Option, annotation: Any) -> Option:
-    """Complete a declaration from its annotation.  A value with several types is used as given."""
+    """Complete a declaration from its annotation. A union of types is left unconverted."""
     if get_origin(annotation) in (Union, UnionType):
         first, *others = (each for each in get_args(annotation) if each is not NoneType)
         annotation = None if others else first
@@ -356,5 +402,8 @@ def _with_type(declared: Option, annotation: Any) -> Option:
     elif annotation in (int, float):
         changes |= {"whole": annotation is int, "between": declared.between or (0, MOST)}
     elif changes["type"] not in (str, tuple, None):
-        raise TypeError(f"an option cannot have the type {annotation}")
+        raise TypeError(
+            f"unsupported option type {annotation}: use bool, int, float, str, a Literal or "
+            "a tuple"
+        )
     return msgspec.structs.replace(declared, **changes)

@@ -1,7 +1,7 @@
-"""The settings of a test: name, type, range, default and help of each, defined only here.
+"""The settings of a test, each with its name, type, range, default and help text.
 
-The options of ``splitbrain run``, the keys of drills and experiments, the arguments of the pytest
-marker and the check of a spec follow from this table:
+This table defines the flags of ``splitbrain run``, the keys of drill and experiment files, the
+arguments of the pytest marker, and the validation of a spec:
 
 >>> setting = SETTINGS["time_limit"]
 >>> setting.key, setting.flag, setting.default
@@ -10,8 +10,8 @@ marker and the check of a spec follow from this table:
 Traceback (most recent call last):
 ValueError: expected a number > 0.0
 
-To add a setting, add a row, and read its value in ``runner.specify.make_spec``.  The
-functions at the end parse and format the durations, sizes and shards that other commands take.
+To add a setting, add a row here and read its value in ``runner.specify.make_spec``. The functions
+at the end of this module parse and format durations, sizes and shards for other commands.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import RequestError
 
 LARGEST = 1e18
-"""The upper bound of numeric settings: TOML and Python have infinity, which no setting accepts."""
+"""The upper bound of numeric settings. It excludes infinity, which TOML and Python can express."""
 
 NonEmptyStr = Annotated[str, Meta(min_length=1)]
 StrTuple = tuple[NonEmptyStr, ...]
@@ -43,15 +43,16 @@ class Setting(msgspec.Struct, frozen=True):
     """One setting of a test.
 
     Attributes:
-        name: its name in Python.
-        type: the type of its value, with the range; a tuple is a list in files and a repeated flag.
-        help: what ``splitbrain run --help`` says.
-        default: its value where it is not given.
-        flag: its name on the command line, if that is not ``--`` and the key.
-        metavar: stands for the value in the help text; empty for the name of its type.
-        field: the field of a TestSpec that has the value unchanged, if there is one.
-        scope: who accepts it: ``run``: only ``splitbrain run``; ``python``: the pytest marker, too;
-            ``files``: drills and experiments, too.
+        name: the name in Python.
+        type: the type and range of the value. A tuple is a list in files, and a repeatable flag on
+            the command line.
+        help: the text in ``splitbrain run --help``.
+        default: the default value.
+        flag: the command-line flag. Defaults to ``--`` followed by ``key``.
+        metavar: the placeholder for the value in the help. Defaults to the name of the type.
+        field: the TestSpec field that stores the value unchanged, if any.
+        scope: where the setting is accepted. ``run`` means only ``splitbrain run``, ``python`` adds
+            the pytest marker, and ``files`` also adds drills and experiments.
     """
 
     name: str
@@ -69,26 +70,50 @@ class Setting(msgspec.Struct, frozen=True):
 
     @property
     def key(self) -> str:
-        """The setting's name in files."""
+        """The setting's name in drill and experiment files."""
         return self.name.replace("_", "-")
 
     def convert(self, value: Any) -> Any:
-        """The value converted to the setting's type; raises ValueError as ``convert`` does."""
+        """Convert a value to the setting's type, or raise ValueError."""
         return convert(value, self.type)
 
 
 _ROWS = (
     Setting("workload", NonEmptyStr),
-    Setting("system", NonEmptyStr, default=_SPEC.system),
-    Setting("on", NonEmptyStr, "Where nodes live.", _SPEC.substrate),
     Setting(
-        "nodes", Annotated[int, Meta(ge=1, le=100_000)], "Number of nodes.", len(_SPEC.nodes)
+        "system",
+        NonEmptyStr,
+        "System under test, such as minitikv, etcd or postgres (see 'splitbrain list systems').",
+        _SPEC.system,
+        metavar="NAME",
     ),
-    Setting("topology", NonEmptyStr, "3dc: nodes in three sites (sim, local).", metavar="3dc"),
+    Setting(
+        "on",
+        NonEmptyStr,
+        "Substrate on which the nodes run: sim (deterministic simulation), local (processes), "
+        "netns (processes in network namespaces), docker (containers) or ssh (remote hosts).",
+        _SPEC.substrate,
+        metavar="SUBSTRATE",
+    ),
+    Setting(
+        "nodes",
+        Annotated[int, Meta(ge=1, le=100_000)],
+        "Number of nodes, from 1 to 100000.",
+        len(_SPEC.nodes),
+        metavar="N",
+    ),
+    Setting(
+        "topology",
+        NonEmptyStr,
+        "Spread the nodes over three sites with latency between them. Requires --on sim or --on "
+        "local. Default: one site.",
+        metavar="3dc",
+    ),
     Setting(
         "hosts",
         StrTuple,
-        "ssh: a node's [user@]host[:port].",
+        "With --on ssh, run a node on this host, given as [user@]host[:port]. Repeat for "
+        "each node.",
         (),
         "--node",
         "HOST",
@@ -97,7 +122,7 @@ _ROWS = (
     Setting(
         "hosts_file",
         NonEmptyStr,
-        "ssh: a file of your hosts, one per line.",
+        "With --on ssh, run a node on each host in this file (one per line). Default: none.",
         None,
         "--hosts",
         "FILE",
@@ -106,7 +131,7 @@ _ROWS = (
     Setting(
         "own",
         bool,
-        "ssh: confirm that these hosts may be faulted.",
+        "With --on ssh, confirm that splitbrain may inject faults on the hosts.",
         False,
         "--yes-i-own-these-hosts",
         scope="run",
@@ -114,14 +139,15 @@ _ROWS = (
     Setting(
         "compose",
         NonEmptyStr,
-        "Docker: test the containers of this compose project, and restore them afterwards.",
+        "With --on docker, test the containers of this Compose project, and restore them "
+        "afterwards. Default: start new containers.",
         metavar="PROJECT",
         scope="run",
     ),
     Setting(
         "containers",
         StrTuple,
-        "Docker: test an existing container; each is a node.",
+        "With --on docker, use this existing container as a node. Repeat for each node.",
         (),
         flag="--container",
         metavar="NAME",
@@ -130,131 +156,175 @@ _ROWS = (
     Setting(
         "endpoints",
         NonEmptyStr,
-        "Test a system that runs already: HOST:PORT for TiKV, postgresql://USER@HOST/DB.",
+        "Test an existing cluster at these addresses, such as HOST:PORT for TiKV or "
+        "postgresql://USER@HOST/DB. Default: start a new cluster.",
         metavar="ADDRESS,...",
         scope="python",
     ),
     Setting(
         "client_program",
         NonEmptyStr,
-        "Your program is the client, and takes JSON lines: see docs/databases.md.",
+        "Use this program as the client. It exchanges JSON lines with splitbrain; see "
+        "docs/guides/client-programs.md. Default: the system's own client.",
         metavar="COMMAND",
         scope="python",
     ),
     Setting(
         "concurrency",
         int | NonEmptyStr,
-        "Number of workers: 10, or 2n for two per node.",
+        "Number of concurrent clients: a number such as 10, or a multiple of the node count "
+        "such as 2n.",
         str(_SPEC.concurrency),
+        metavar="N",
     ),
     Setting(
-        "rate", Amount, "Operations per second; 0: no limit.", _SPEC.rate_hz, field="rate_hz"
+        "rate",
+        Amount,
+        "Operations per second across all clients (0: no limit).",
+        _SPEC.rate_hz,
+        metavar="N",
+        field="rate_hz",
     ),
     Setting(
         "time_limit",
         Seconds,
-        "Length of the test in seconds.",
+        "Duration of the test, greater than 0.",
         _SPEC.time_limit_s,
+        metavar="SECONDS",
         field="time_limit_s",
     ),
-    Setting("nemesis", NonEmptyStr, "Faults, separated by commas; or all; or none.", "none"),
+    Setting(
+        "nemesis",
+        NonEmptyStr,
+        "Faults to inject at random, such as partition,kill (see 'splitbrain list faults'), or "
+        "all, or none.",
+        "none",
+        metavar="FAULT,...",
+    ),
     Setting(
         "nemesis_interval",
         Seconds,
-        "Mean seconds between faults. Default: 5 election timeouts.",
+        "Mean time between faults. Default: 5 election timeouts.",
+        metavar="SECONDS",
         field="nemesis_interval_s",
     ),
     Setting(
         "faults",
         NonEmptyStr,
-        "Inject faults at fixed times: a file, or a schedule that comes with splitbrain.",
+        "Inject faults at fixed times, from a JSON Lines file or a bundled schedule. Default: none.",
         metavar="FILE",
     ),
     Setting(
         "skip_unsupported",
         bool,
-        "Leave out faults of --faults that are not possible here.",
+        "Skip the faults in --faults that this test does not support, instead of exiting "
+        "with an error.",
         False,
     ),
     Setting(
         "operations",
         NonEmptyStr,
-        "Clients do what this file says, or a run's history.jsonl, in place of random operations.",
+        "Run the client operations in this JSON Lines file, which may be a run's "
+        "history.jsonl. Default: random operations.",
         metavar="FILE",
         scope="python",
     ),
-    Setting("seed", int, "Seed of all randomness. Default: drawn and printed.", scope="python"),
-    Setting("bugs", StrTuple, "Switch on a seeded bug.", (), "--bug"),
+    Setting(
+        "seed",
+        int,
+        "Random seed, any integer. Default: chosen at random and printed.",
+        metavar="N",
+        scope="python",
+    ),
+    Setting(
+        "bugs",
+        StrTuple,
+        "Enable a seeded bug (see 'splitbrain list bugs'). Can be repeated. Default: none.",
+        (),
+        "--bug",
+        "NAME",
+    ),
     Setting(
         "checks",
         StrTuple,
-        "Final checks: replicas, or none. Default: all that the system supports.",
+        "Check to run at the end of the test: replicas or none. Can be repeated. Default: "
+        "all that the system supports.",
         (),
         "--check",
+        "NAME",
         scope="run",
     ),
     Setting(
         "stop_on_anomaly",
         bool,
-        "Check registers while they are used, and end the run at the first violation.",
+        "Check register histories during the run, and stop at the first violation.",
         False,
         scope="run",
     ),
     Setting(
         "level",
         NonEmptyStr,
-        "Judge transactions by this isolation level. Default: the one that the system promises.",
+        "Isolation level to check transactions against, such as read-committed, "
+        "snapshot-isolation or serializable. Default: the level that the system guarantees.",
+        metavar="LEVEL",
         scope="run",
     ),
     Setting(
         "options",
         Mapping[str, NonEmptyStr | int | float | bool],
-        "See splitbrain list options.",
+        "Set an option of the workload, system, substrate or faults (see 'splitbrain list "
+        "options'). Can be repeated.",
         {},
         "--option",
         "NAME=VALUE",
     ),
-    Setting("load", StrTuple, "Load a plug-in file.", (), metavar="FILE.py"),
+    Setting("load", StrTuple, "Load a plugin file. Can be repeated.", (), metavar="FILE.py"),
 )
 SETTINGS: Mapping[str, Setting] = {setting.name: setting for setting in _ROWS}
 DEFAULTS: Mapping[str, Any] = {setting.name: setting.default for setting in _ROWS}
 
 
 def check_numbers(spec: TestSpec) -> None:
-    """Refuse (RequestError) numbers out of range, and an empty list of nodes or one with duplicates."""
+    """Raise RequestError for a number out of range, or an empty or duplicated list of nodes."""
     for setting in _ROWS:
         value = getattr(spec, setting.field) if setting.field else None
         if value is not None:
             try:
                 setting.convert(value)
             except ValueError as error:
-                raise RequestError(f"{setting.flag} {value:g}: {error}") from error
+                raise RequestError(
+                    f"invalid value {value:g} for {setting.flag}: {error}"
+                ) from error
     if spec.concurrency < 1:
-        raise RequestError(f"--concurrency {spec.concurrency} must be at least 1")
+        raise RequestError(
+            f"invalid value {spec.concurrency} for --concurrency: expected at least 1"
+        )
     workers = 1 + max((operation.worker for operation in spec.operations), default=0)
     if workers > spec.concurrency:
         raise RequestError(
-            f"--concurrency {spec.concurrency}, but worker {workers - 1} has an operation; "
-            f"make it {workers}"
+            f"--concurrency {spec.concurrency} is too low, because the scripted operations "
+            f"use worker {workers - 1}; raise it to {workers}"
         )
     if not spec.nodes:
-        raise RequestError("--nodes must be at least 1")
+        raise RequestError("invalid value 0 for --nodes: expected at least 1")
     if len(set(spec.nodes)) != len(spec.nodes):
-        raise RequestError(f"a node is named twice: {', '.join(spec.nodes)}")
+        raise RequestError(
+            f"duplicate node name in {', '.join(spec.nodes)}; each node needs a different name"
+        )
 
 
 _TYPE_NAMES = {
     "array": "a list",
     "bool": "true or false",
     "float": "a number",
-    "int": "a whole number",
+    "int": "an integer",
     "object": "a table",
-    "str": "a word",
+    "str": "a string",
 }
 
 
 def convert(value: Any, type_: Any) -> Any:
-    """The value converted to that type.
+    """Convert a value to the given type.
 
     >>> from typing import Literal
     >>> convert("x", Literal["a", "b", "c"])
@@ -262,7 +332,7 @@ def convert(value: Any, type_: Any) -> Any:
     ValueError: expected a, b or c
 
     Raises:
-        ValueError: it does not fit; the message is meant for the authors of files and tests.
+        ValueError: the value does not match the type. The message is suitable for users.
     """
     try:
         return msgspec.convert(value, type_)
@@ -280,7 +350,7 @@ def convert(value: Any, type_: Any) -> Any:
 
 
 def duration_s(text: str) -> float:
-    """Seconds of a duration.
+    """Parse a duration into seconds.
 
     >>> duration_s("90s"), duration_s("20m"), duration_s("1h30m"), duration_s("1200")
     (90.0, 1200.0, 5400.0, 1200.0)
@@ -291,12 +361,15 @@ def duration_s(text: str) -> float:
     parts = re.findall(r"(\d+(?:\.\d+)?)([smhd]?)", text)
     total = sum(float(number) * _UNITS_S[unit] for number, unit in parts)
     if "".join(number + unit for number, unit in parts) != text or total <= 0:
-        raise RequestError(f"{text!r} is no duration; write it as 90s, 20m, 1h30m or 1200")
+        raise RequestError(
+            f"invalid duration {text!r}: expected a positive value such as 90s, 20m, 1h30m "
+            "or 1200"
+        )
     return total
 
 
 def duration_text(seconds: float) -> str:
-    """A duration for people.
+    """Format a duration for display.
 
     >>> duration_text(4.24), duration_text(75), duration_text(5400), duration_text(59.7)
     ('4.2 s', '1 min 15 s', '1 h 30 min', '1 min 0 s')
@@ -310,7 +383,7 @@ def duration_text(seconds: float) -> str:
 
 
 def size_bytes(text: str) -> int:
-    """Bytes of a size.
+    """Parse a size into bytes.
 
     >>> size_bytes("2G"), size_bytes("500M"), size_bytes("1024")
     (2147483648, 524288000, 1024)
@@ -320,12 +393,14 @@ def size_bytes(text: str) -> int:
     """
     match = re.fullmatch(r"(\d+(?:\.\d+)?) ?([KMGT]?)i?B?", text.strip(), re.IGNORECASE)
     if match is None:
-        raise RequestError(f"{text!r} is no size; write it as 500M, 2G or 1048576")
+        raise RequestError(
+            f"invalid size {text!r}: expected a value such as 500M, 2G or 1048576"
+        )
     return int(float(match[1]) * _UNITS_BYTES[match[2].upper()])
 
 
 def size_text(byte_count: int) -> str:
-    """A size for people.
+    """Format a size for display.
 
     >>> size_text(999), size_text(2_147_483_648)
     ('999 bytes', '2.0 GiB')
@@ -341,7 +416,7 @@ def size_text(byte_count: int) -> str:
 
 
 def shard_of(text: str) -> tuple[int, int]:
-    """Which shard it is, from 1, and how many there are.
+    """Parse ``I/N`` into the shard's number, starting at 1, and the number of shards.
 
     >>> shard_of("2/4")
     (2, 4)
@@ -351,5 +426,7 @@ def shard_of(text: str) -> tuple[int, int]:
     """
     match = re.fullmatch(r"(\d{1,4})/(\d{1,4})", text, re.ASCII)
     if match is None or not 1 <= int(match[1]) <= int(match[2]):
-        raise RequestError(f"--shard {text!r}: write it as 1/4 ... 4/4")
+        raise RequestError(
+            f"invalid value {text!r} for --shard: expected I/N with I from 1 to N, such as 2/4"
+        )
     return int(match[1]), int(match[2])

@@ -1,1 +1,1 @@
-"""Runs and checks one test: from a spec to its verdict and its report."""
+"""Runs and checks one test, from its spec to its verdict and report."""

@@ -1,8 +1,8 @@
-"""Checks a foreign history by a model when the order or the meaning of its events is ambiguous.
+"""Checks an imported history against a model when the order or meaning of its events is ambiguous.
 
-Indexes and times may contradict each other, a clock may have been set back, and events may have equal
-times.  Each possible order is checked, and the verdict is unknown unless all agree.  If a verdict
-depends on what a read of nil means, it gets a note.
+Indexes and timestamps may contradict each other, a clock may have been set back, and events may
+have equal timestamps. Each possible order is checked, and the verdict is unknown unless all orders
+agree. If the verdict depends on what a read of nil means, a note says so.
 """
 
 from __future__ import annotations
@@ -31,19 +31,19 @@ from splitbrain.runner.evaluation import (
 
 _READS: Final = ("read", "get")
 TRANSACTIONS: Final = get_args(TxnModel)
-"""Models that consider the order of each client's operations themselves."""
+"""The transaction models, which handle the order of each client's operations themselves."""
 
 
-class Judgement(msgspec.Struct, frozen=True):
-    """A verdict, and the history whose events it names."""
+class CheckedHistory(msgspec.Struct, frozen=True):
+    """A result, together with the history that its event numbers refer to."""
 
     result: Result
     history: History
     notes: tuple[str, ...] = ()
 
 
-class _Judge(msgspec.Struct, frozen=True):
-    """Checks histories by a model, with the options ``given``."""
+class _ModelCheck(msgspec.Struct, frozen=True):
+    """Checks histories against one model, with the model options in ``given``."""
 
     model: str
     given: Mapping[str, Any]
@@ -55,8 +55,8 @@ class _Judge(msgspec.Struct, frozen=True):
             history, self.catalog, self.budget, model=self.model, **self.given
         )
 
-    def judge_instants(self, history: History) -> tuple[str, Any]:
-        """Whether some order of the events that have the same time makes the history valid."""
+    def check_instants(self, history: History) -> tuple[str, Any]:
+        """Decide whether some order of the events with equal timestamps makes the history valid."""
         checker = make_checker(self.catalog, self.model, self.given)
         if not isinstance(checker, LinearizableChecker):
             return UNKNOWN, None
@@ -64,56 +64,58 @@ class _Judge(msgspec.Struct, frozen=True):
             return checker.decide_instants(history, self.budget)
 
 
-def make_judge(
+def make_model_check(
     model: str,
     recorded: Mapping[str, Any],
     options: CheckOptions,
     catalog: Catalog,
     budget: Budget,
-) -> _Judge:
-    """The check by a model; ``recorded`` are the options that follow from the file format."""
+) -> _ModelCheck:
+    """Create the check for a model. ``recorded`` holds the options implied by the file format."""
     if options.level is not None and not applicable_options(catalog, model, {"level": None}):
         raise RequestError(
-            f"--level is for transactions, and --model {model} has none; use --txn list-append or "
-            "--txn rw-register, or remove the option"
+            f"--level applies only to transactions, but --model {model} has none; use --txn "
+            "list-append or --txn rw-register, or remove --level"
         )
     given = {**applicable_options(catalog, model, recorded), **options.model_options()}
-    return _Judge(model, given, catalog, budget)
+    return _ModelCheck(model, given, catalog, budget)
 
 
-def judge_recorded(
+def check_recorded(
     recorded: Recorded, model: str, options: CheckOptions, catalog: Catalog, budget: Budget
-) -> Judgement:
-    """The verdict of a file, with a note if it depends on the meaning of a read of nil."""
-    judge = make_judge(model, recorded.options, options, catalog, budget)
-    judgement = _judge_all_orders(recorded.settled, judge)
-    assumes_wildcard = options.nil_reads is None and judge.given.get("nil_reads") == "wildcard"
-    is_vacuous = judgement.result.reason == "vacuous"
-    if not assumes_wildcard or not (judgement.result.verdict == VALID or is_vacuous):
-        return judgement
+) -> CheckedHistory:
+    """Check a file's events. Add a note if the verdict depends on what a read of nil means."""
+    model_check = make_model_check(model, recorded.options, options, catalog, budget)
+    outcome = _check_all_orders(recorded.settled, model_check)
+    assumes_wildcard = (
+        options.nil_reads is None and model_check.given.get("nil_reads") == "wildcard"
+    )
+    is_vacuous = outcome.result.reason == "vacuous"
+    if not assumes_wildcard or not (outcome.result.verdict == VALID or is_vacuous):
+        return outcome
     if not any(map(_reads_nil, recorded.history)):
-        return judgement
-    strict_judge = msgspec.structs.replace(judge, given={**judge.given, "nil_reads": "value"})
-    strict_result = _judge_all_orders(recorded.settled, strict_judge).result
-    verdict = judgement.result.verdict
+        return outcome
+    strict_check = msgspec.structs.replace(
+        model_check, given={**model_check.given, "nil_reads": "value"}
+    )
+    strict_result = _check_all_orders(recorded.settled, strict_check).result
+    verdict = outcome.result.verdict
     if strict_result.verdict == verdict:
-        return judgement
+        return outcome
     strict_verdict = {VALID: "valid", INVALID: "INVALID"}.get(
-        strict_result.verdict, "not decided"
+        strict_result.verdict, "undecided"
     )
     note = (
-        f'{verdict} as long as a read of nil means "not known", as in Knossos\'s histories; if it '
-        f'means "nothing there", it is {strict_verdict}: {strict_result.summary} (--nil-reads value '
-        "takes it so)"
+        f'the verdict {verdict} assumes that a read of nil means "value unknown", as in '
+        'Knossos histories. With --nil-reads value, where it means "no value", the history '
+        f"is {strict_verdict}: {strict_result.summary}"
     )
-    result = msgspec.structs.replace(
-        judgement.result, assumed=(*judgement.result.assumed, note)
-    )
-    return msgspec.structs.replace(judgement, result=result, notes=(*judgement.notes, note))
+    result = msgspec.structs.replace(outcome.result, assumed=(*outcome.result.assumed, note))
+    return msgspec.structs.replace(outcome, result=result, notes=(*outcome.notes, note))
 
 
 def _reads_nil(op: Op) -> bool:
-    """Whether a successful read, or a read in a successful transaction, returned nil."""
+    """Return whether a successful read, or a read in a successful transaction, returned nil."""
     if op.type != "ok":
         return False
     if op.f == "txn" and isinstance(op.value, list):
@@ -121,68 +123,69 @@ def _reads_nil(op: Op) -> bool:
     return op.value is None and op.f in _READS
 
 
-def _judge_all_orders(events: OrderedEvents, judge: _Judge) -> Judgement:
-    """The verdict that is the same for all possible orders of the events; else unknown."""
-    judgement = _judge_order(events.orders[0], judge)
-    verdict = judgement.result.verdict
+def _check_all_orders(events: OrderedEvents, model_check: _ModelCheck) -> CheckedHistory:
+    """Return the verdict on which all possible event orders agree, or unknown if they differ."""
+    outcome = _check_order(events.orders[0], model_check)
+    verdict = outcome.result.verdict
     if verdict == UNKNOWN:
-        return judgement
+        return outcome
     for order in events.orders[1:]:
-        other_result = _judge_order(order, judge).result
+        other_result = _check_order(order, model_check).result
         if other_result.verdict == UNKNOWN:
             note = f"{_order_conflict(events, verdict, 'not decided')}: {other_result.summary}"
-            return msgspec.structs.replace(judgement, notes=(note,))
+            return msgspec.structs.replace(outcome, notes=(note,))
         if other_result.verdict != verdict:
-            return _undecided(judgement, _order_conflict(events, verdict, other_result.verdict))
+            return _undecided(outcome, _order_conflict(events, verdict, other_result.verdict))
     if verdict == INVALID and events.untimed is not None:
-        judgement = _judge_order(events.untimed, judge)
-        if judgement.result.verdict != INVALID:
+        outcome = _check_order(events.untimed, model_check)
+        if outcome.result.verdict != INVALID:
             return _undecided(
-                judgement,
-                f"{events.clocks_set_back}, and the history is invalid only by that client's times",
+                outcome,
+                f"{events.clocks_set_back}, and the history is invalid only if that client's "
+                "timestamps are trusted",
             )
-    return judgement
+    return outcome
 
 
 def _order_conflict(events: OrderedEvents, verdict: str, other_verdict: str) -> str:
     if events.clocks_set_back:
         return (
-            f"{events.clocks_set_back}: if it was right until then, the history is {verdict}, if from "
-            f"then on, {other_verdict}"
+            f"{events.clocks_set_back}; the history is {verdict} if the clock was correct "
+            f"before that point, but {other_verdict} if it was correct afterwards"
         )
     return (
-        f"in the order of its indexes the history is {verdict}, in that of its times {other_verdict}; "
-        "leave out of the file whichever is not to be trusted"
+        f"the history is {verdict} when ordered by index, but {other_verdict} when ordered "
+        "by time; remove the unreliable field from the file"
     )
 
 
-def _judge_order(order: Order, judge: _Judge) -> Judgement:
-    """The verdict of one order; events of the same time may have happened in any order."""
+def _check_order(order: Order, model_check: _ModelCheck) -> CheckedHistory:
+    """Check one order of events, allowing events with equal timestamps to be in any order."""
     if order.overlapping is None:
-        return Judgement(judge(order.history), order.history)
-    if judge.model not in TRANSACTIONS:
-        result = judge(order.history)
+        return CheckedHistory(model_check(order.history), order.history)
+    if model_check.model not in TRANSACTIONS:
+        result = model_check(order.history)
         if result.verdict != INVALID:
-            return Judgement(result, order.history)
+            return CheckedHistory(result, order.history)
     history = order.overlapping()
-    judgement = Judgement(judge(history), history)
-    if judge.model in TRANSACTIONS or judgement.result.verdict != VALID:
-        return judgement
-    verdict, key = judge.judge_instants(history)
+    outcome = CheckedHistory(model_check(history), history)
+    if model_check.model in TRANSACTIONS or outcome.result.verdict != VALID:
+        return outcome
+    verdict, key = model_check.check_instants(history)
     if verdict == VALID:
-        return judgement
+        return outcome
     if verdict == INVALID:
         history = order.history.by_key()[key]
-        return Judgement(judge(history), order.history)
+        return CheckedHistory(model_check(history), order.history)
     return _undecided(
-        judgement,
-        "the history is valid or not by the order of events that have the same time; record finer "
-        f"times, or give each event an index: {result.summary}",
+        outcome,
+        "the verdict depends on the order of events with equal timestamps; record more "
+        f"precise times, or give each event an index. In the file's order: {result.summary}",
     )
 
 
-def _undecided(judgement: Judgement, reason: str) -> Judgement:
+def _undecided(outcome: CheckedHistory, reason: str) -> CheckedHistory:
     result = Result(
-        verdict=UNKNOWN, reason="order", summary=reason, assumed=judgement.result.assumed
+        verdict=UNKNOWN, reason="order", summary=reason, assumed=outcome.result.assumed
     )
-    return msgspec.structs.replace(judgement, result=result)
+    return msgspec.structs.replace(outcome, result=result)

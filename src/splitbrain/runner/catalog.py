@@ -1,6 +1,6 @@
-"""The catalog: workloads, systems, faults and so on by name, both bundled and from plugins.
+"""The catalog of workloads, systems, faults and other components, both bundled and from plugins.
 
-Bundled modules and the plugin files of ``--load`` declare their entries in the same tables:
+Bundled modules and the plugin files passed to ``--load`` declare their entries in the same tables:
 
     WORKLOADS = {"my-register": make_workload}     # TestSpec -> Workload
     SYSTEMS = {"my-store": make_system}            # () -> System
@@ -9,10 +9,10 @@ Bundled modules and the plugin files of ``--load`` declare their entries in the 
     MODELS = {"my-object": MyObject}               # () -> a model, such as a SequentialObject
     OPTIONS = MyOptions.declarations()             # or {"my-option": "What it does."}
 
-Bundled modules also have CHECKERS, FILE_MODELS for ``check --model``, and CHECKS for ``--check``.
-``splitbrain list`` prints the first line of a factory's docstring.
+Bundled modules also declare CHECKERS, FILE_MODELS (for ``check --model``) and CHECKS (for
+``--check``). ``splitbrain list`` prints the first line of each factory's docstring.
 
-Looking up a name imports few modules, but iterating over a table imports all of them.  See
+Looking up one name imports only a few modules, but iterating over a table imports all of them. See
 ``contracts.discovery``.
 """
 
@@ -28,7 +28,7 @@ import msgspec
 
 from splitbrain.contracts.discovery import Table
 from splitbrain.contracts.fault import Fault
-from splitbrain.contracts.option import Option
+from splitbrain.contracts.option import STANDARD_NAMES, Option
 from splitbrain.contracts.shared_options import NO_CHECK, RunOptions
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import System, with_defaults
@@ -56,24 +56,25 @@ _CHECKERS = (
     "checkers.isolation",
     "checkers.transactions",
 )
-"""Packages of checkers.  Those for most history files come first: others load numpy, which is slow."""
+"""Checker packages in search order. The most common come first, because the rest import numpy."""
 
 COMMON_CHECKERS = frozenset(
     {"undecodable", "node-crash", "earned", "availability", "unhandled", "stats"}
 )
-"""Checkers that check every run, in addition to those of its workload."""
+"""The checkers that apply to every run, in addition to the workload's checkers."""
 
 
 class Catalog(msgspec.Struct, frozen=True, kw_only=True):
     """Factories by name.
 
     Attributes:
-        models: factories of the checkers of history files.
-        nemeses: for each nemesis its kinds of faults, at least one of which must be possible; empty
-            if it needs nothing of the substrate.
-        families: the nemeses of plugins.
-        overridden_options: options of plugins that built-in objects must not see.
-        loaded: the plugin files.
+        models: the factories of checkers for history files.
+        nemeses: the fault kinds of each nemesis. The substrate must support at least one of them,
+            unless the set is empty.
+        families: the nemeses defined by plugins.
+        overridden_options: the plugin options that are hidden from built-in objects.
+        loaded: the paths of the plugin files.
+        plugin_options: the names of all options that plugins declare.
     """
 
     workloads: Mapping[str, Factory]
@@ -86,14 +87,43 @@ class Catalog(msgspec.Struct, frozen=True, kw_only=True):
     families: Mapping[str, Any] = {}
     overridden_options: frozenset[str] = frozenset()
     loaded: tuple[str, ...] = ()
+    plugin_options: frozenset[str] = frozenset()
+
+    def option_name(self, key: str) -> str:
+        """Return the documented name of the option that specs store under ``key``.
+
+        An option keeps its key as its name if a plugin has taken over either of the two.
+        """
+        name = STANDARD_NAMES.get(key, key)
+        return key if name in self.plugin_options or key in self.overridden_options else name
+
+    def option_key(self, name: str) -> str:
+        """Return the key under which specs store an option, given either of its names."""
+        return next((key for key in STANDARD_NAMES if self.option_name(key) == name), name)
+
+    def stored_options(self, options: Mapping[str, T]) -> dict[str, T]:
+        """Return the options under the keys that specs store.
+
+        >>> builtin().stored_options({"attempts": 2, "keys": 3})
+        {'tries': 2, 'keys': 3}
+
+        Raises:
+            RequestError: an option is given under both of its names.
+        """
+        for name in options:
+            if (key := self.option_key(name)) != name and key in options:
+                raise RequestError(
+                    f"option {name} is set twice, because {key} is an older name for it; remove {key}"
+                )
+        return {self.option_key(name): value for name, value in options.items()}
 
     def spec_for_builtins(self, spec: TestSpec) -> TestSpec:
-        """The spec for built-in objects: without the options that plugins have replaced."""
+        """Return the spec without the options that plugins have overridden."""
         return without_options(spec, self.overridden_options)
 
 
 def builtin() -> Catalog:
-    """Everything that comes with splitbrain."""
+    """Return the catalog of everything that is bundled with splitbrain."""
     return Catalog(
         workloads=Table("WORKLOADS", "workloads"),
         systems=Table("SYSTEMS"),
@@ -112,7 +142,7 @@ def _bundled_kinds() -> Mapping[str, frozenset[Fault]]:
 
 
 def bundled(kind: Literal["workload", "checker", "model", "system"], name: str) -> Any:
-    """The class or function behind a bundled name, for plugins that build on it.
+    """Return a bundled class or factory function by name, for plugins that build on it.
 
     >>> bundled("workload", "register")(TestSpec(workload="register")).vocabulary
     'kv'
@@ -129,22 +159,22 @@ def bundled(kind: Literal["workload", "checker", "model", "system"], name: str) 
         "system": catalog.systems,
     }
     if kind not in tables:
-        raise UnknownName("kind of plugin", kind, tables)
+        raise UnknownName("component kind", kind, tables)
     if name not in tables[kind]:
         raise UnknownName(kind, name, tables[kind])
     return tables[kind][name]
 
 
 def builtin_options() -> Table[Option]:
-    """The options of all bundled modules."""
+    """Return the options of all bundled modules."""
     return Table("OPTIONS", "contracts", "nemesis", "nemesis.faults", "workloads", "substrates")
 
 
 def load(paths: Iterable[str], catalog: Catalog) -> Catalog:
-    """Add the plugins of some files to the catalog.
+    """Return the catalog extended with the entries of the given plugin files.
 
     Raises:
-        PluginError: a file does not load; the error names file and line.
+        PluginError: a file failed to load. The error names the file and line.
     """
     own_names = defaultdict[str, set[str]](set)
     for path in paths:
@@ -166,12 +196,15 @@ def load(paths: Iterable[str], catalog: Catalog) -> Catalog:
                 changes[table] = ChainMap(dict(entries), getattr(catalog, table))
         catalog = with_faults(catalog, table_of(module, path, "NEMESES"))
         catalog = msgspec.structs.replace(catalog, loaded=(*catalog.loaded, path), **changes)
+    if own_names["options"]:
+        declared = catalog.plugin_options | own_names["options"]
+        catalog = msgspec.structs.replace(catalog, plugin_options=declared)
     overridden = frozenset(own_names["options"]) - FIRST
     return _hide_overridden(catalog, own_names, overridden) if overridden else catalog
 
 
 def with_faults(catalog: Catalog, entries: Mapping[str, Any]) -> Catalog:
-    """The catalog with the entries of a plugin's ``NEMESES``."""
+    """Return the catalog extended with the entries of a plugin's ``NEMESES`` table."""
     if not entries:
         return catalog
     from splitbrain.runner.faults import plugin_faults  # loads asyncio
@@ -186,7 +219,7 @@ def with_faults(catalog: Catalog, entries: Mapping[str, Any]) -> Catalog:
 def _hide_overridden(
     catalog: Catalog, own_names: Mapping[str, Collection[str]], overridden: frozenset[str]
 ) -> Catalog:
-    """The catalog in which no built-in object sees the options that plugins have replaced."""
+    """Return a catalog whose built-in objects do not see the options that plugins have overridden."""
 
     def filter_workload(make: Factory) -> Factory:
         return wraps(make, updated=())(lambda spec: make(without_options(spec, overridden)))
@@ -199,7 +232,7 @@ def _hide_overridden(
 
         def look_up(name: str) -> Factory:
             make = factories[name]
-            # The lookup has imported the factory's package, and with it the options that it reads.
+            # The lookup imported the factory's package, so its options are now declared.
             is_affected = not overridden.isdisjoint(builtin_options().imported())
             return wrap(make) if is_affected and name not in own_names[table] else make
 
@@ -215,7 +248,7 @@ def _hide_overridden(
 
 
 def for_dry_run(catalog: Catalog) -> Catalog:
-    """The catalog for a test that will not be run: its substrates do not query the user's hosts."""
+    """Return a catalog for a dry run, whose substrates do not contact the user's hosts."""
 
     def make_unasked(make: Factory) -> Substrate:
         substrate: Substrate = make()
@@ -228,7 +261,7 @@ def for_dry_run(catalog: Catalog) -> Catalog:
 
 
 class Parts(msgspec.Struct, frozen=True, kw_only=True):
-    """The objects that check and describe a run, also one that was stored long ago."""
+    """The objects needed to check and describe a new or stored run."""
 
     spec: TestSpec
     workload: Workload
@@ -237,7 +270,7 @@ class Parts(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def parts_of(spec: TestSpec, catalog: Catalog) -> Parts:
-    """The parts of a stored run, even if it could not be run on this machine.
+    """Create the parts of a stored run, even if this machine could not run the test.
 
     Raises:
         RequestError: the run needs a plugin that is not loaded.
@@ -245,20 +278,21 @@ def parts_of(spec: TestSpec, catalog: Catalog) -> Parts:
     for name, table in ((spec.workload, catalog.workloads), (spec.system, catalog.systems)):
         if spec.load and name not in table:
             raise RequestError(
-                f"{name!r} came from a plug-in; give it again: --load {' --load '.join(spec.load)}"
+                f"this run uses {name!r}, which is defined by a plugin; load it with --load "
+                f"{' --load '.join(spec.load)}"
             )
     workload, system = make_workload(spec, catalog), make_system(spec, catalog)
     return Parts(spec=spec, workload=workload, system=system, catalog=catalog)
 
 
 def make_workload(spec: TestSpec, catalog: Catalog) -> Workload:
-    """Make the workload of a spec, with the checks that the spec requests."""
+    """Create the spec's workload, including the final checks that the spec requests."""
     workload: Workload = _make("workload", spec.workload, catalog.workloads, spec.load, spec)
     reserved_names = sorted(COMMON_CHECKERS & workload.checkers.keys())
     if reserved_names:
         raise RequestError(
-            f"workload {spec.workload!r}: a checker named {reserved_names[0]!r} judges every run; "
-            "give the workload's own another name"
+            f"workload {spec.workload!r} has a checker named {reserved_names[0]!r}, but that "
+            "name is reserved for a built-in checker; rename it"
         )
     checks = Table[Factory]("CHECKS", "workloads")
     for check in dict.fromkeys(RunOptions.of(spec).check):
@@ -268,7 +302,7 @@ def make_workload(spec: TestSpec, catalog: Catalog) -> Workload:
 
 
 def make_system(spec: TestSpec, catalog: Catalog) -> System:
-    """Make the system of a spec, with the clients that the spec requests."""
+    """Create the spec's system, using the client program if the spec names one."""
     from splitbrain.systems.client_program.client_adapter import by_program  # loads asyncio
 
     system = with_defaults(_make("system", spec.system, catalog.systems, spec.load))
@@ -283,7 +317,7 @@ def make_substrate(spec: TestSpec, catalog: Catalog) -> Substrate:
 def _make(
     kind: str, name: str, table: Mapping[str, Factory], load: Sequence[str], *arguments: Any
 ) -> Any:
-    """Call the factory of that name; an error in a plugin is reported with file and line."""
+    """Call the named factory. An error in a plugin is reported with its file and line."""
     if name not in table:
         raise UnknownName(kind, name, table, loaded=load)
     try:
@@ -294,13 +328,13 @@ def _make(
         for path in load:
             line = error_line(path, error)
             if line is not None:
-                problem = f"{kind} {name!r} cannot be made: {type(error).__name__}: {error}"
+                problem = f"cannot create {kind} {name!r}: {type(error).__name__}: {error}"
                 raise PluginError(path, line, problem) from error
         raise
 
 
 class _Derived(Mapping[str, T]):
-    """A table with the names of another one, whose entries are computed when they are looked up."""
+    """A mapping with the keys of another table, whose values are computed on lookup."""
 
     def __init__(self, names: Collection[str], look_up: Callable[[str], T]) -> None:
         self._names = names
@@ -317,7 +351,7 @@ class _Derived(Mapping[str, T]):
 
 
 class _LazyTable(Mapping[str, T]):
-    """A table that is made on first use, so that ``check`` does not import the faults."""
+    """A mapping that is built on first use, so that ``check`` does not import the faults."""
 
     def __init__(self, make: Callable[[], Mapping[str, T]]) -> None:
         self._make = make

@@ -1,6 +1,7 @@
-"""Checks stored runs and histories of any origin, for ``splitbrain check`` and ``splitbrain.check``.
+"""Checks stored runs and imported histories, for ``splitbrain check`` and ``splitbrain.check``.
 
-A run is checked by its own checkers, and any other history by a model; see ``ambiguity``.
+A run is checked by its workload's checkers. Any other history is checked against a model; see
+``ambiguity``.
 """
 
 from __future__ import annotations
@@ -45,15 +46,20 @@ from splitbrain.history.history import History
 from splitbrain.history.independent import recognise_tuples, split_tuples
 from splitbrain.history.jepsen_store import find_test, latest_test
 from splitbrain.history.jsonl import encode_op
-from splitbrain.history.op import Op
+from splitbrain.history.op import NEMESIS, Op
 from splitbrain.history.text import plain_file
 from splitbrain.results.runs import is_run, read_run, read_spec, with_overview, write_result
 from splitbrain.results.stored_result import complete_result, tried_faults_of, with_tried_faults
-from splitbrain.results.verdict_text import verdict_sentence
+from splitbrain.results.verdict_text import verdict_text
 from splitbrain.runner import catalog as catalogs
-from splitbrain.runner.ambiguity import TRANSACTIONS, Judgement, judge_recorded, make_judge
+from splitbrain.runner.ambiguity import (
+    TRANSACTIONS,
+    CheckedHistory,
+    check_recorded,
+    make_model_check,
+)
 from splitbrain.runner.catalog import Catalog, Parts, parts_of
-from splitbrain.runner.check_options import CheckOptions, parse_arguments
+from splitbrain.runner.check_options import CheckOptions, flag_of, parse_arguments
 from splitbrain.runner.evaluation import enforced, evaluate_run, over_budget
 
 T = TypeVar("T")
@@ -62,18 +68,18 @@ _BUDGET_S: Final = 60.0
 _ALONE_S: Final = 1.0
 """The CPU time after which ``map_paths`` starts worker processes."""
 _OPEN_FILE_PREFIXES: Final = ("/dev/fd/", "/dev/std", "/proc/")
-"""Paths that exist only in this process, such as the shell's ``<(command)``."""
+"""Paths that are valid only in this process, such as those from the shell's ``<(command)``."""
 _RUN_CHECKERS: Final = {
     "linearizable": {"set"},
     "converge_seconds": {"counter", "everywhere", "convergence"},
 }
-"""Options that override a setting of a run, each with the checkers that use it."""
+"""The options that can override a run's settings, each with the checkers that use it."""
 _IN_MEMORY: Final = Path("history")
-"""What messages and reports call a history that has no file."""
+"""The name used in messages and reports for a history that has no file."""
 
 
 class Checked(msgspec.Struct, frozen=True, kw_only=True):
-    """A verdict on one path."""
+    """The result of checking one path. ``sentence`` and ``details`` are the lines of its verdict."""
 
     path: Path
     result: Result
@@ -82,6 +88,7 @@ class Checked(msgspec.Struct, frozen=True, kw_only=True):
     spec: TestSpec | None = None
     seconds: float | None = None
     notes: tuple[str, ...] = ()
+    details: tuple[str, ...] = ()
 
 
 def check(
@@ -102,15 +109,16 @@ def check(
     ('invalid', 'valid')
 
     Args:
-        source: a run directory, a Jepsen or Maelstrom store directory, a history file, or the events
-            themselves, as a ``History`` or a list of ``Op``.
+        source: a run directory, a Jepsen or Maelstrom store directory, a history file, a
+            ``History``, or a list of ``Op``.
         model: the name of a model, or a model class or object such as a ``SequentialObject``.
-        load: one plugin file, or several.
-        **arguments: the other flags of the command, with underscores: ``txn``, ``level``, ``initial``,
-            ``budget_seconds``, ``report`` and so on.  ``budget_mb`` limits the growth of this process.
+        load: a plugin file, or a list of them.
+        **arguments: the command's other flags, spelled with underscores, such as ``txn``,
+            ``level``, ``initial``, ``budget_seconds`` and ``report``. ``budget_mb`` limits how much
+            the memory use of this process may grow.
 
     Raises:
-        RequestError: an argument or the history is malformed.
+        RequestError: an argument is invalid, or the history is malformed.
         CannotError: the report cannot be written.
         HarnessError: a model or a plugin tried to exit the process.
     """
@@ -133,11 +141,11 @@ def check(
 
 
 def _custom_checker(name: str, model: Any) -> Callable[..., LinearizableChecker]:
-    """The entry of ``Catalog.models`` for a model object, class or factory function."""
+    """Create a ``Catalog.models`` entry for a model object, class or factory function."""
     is_factory = isinstance(model, type) or (callable(model) and not hasattr(model, "step"))
     make = model if is_factory else lambda: model
 
-    @wraps(make, updated=())  # the parameters determine which options the model accepts
+    @wraps(make, updated=())  # the signature determines which options the model accepts
     def make_model(**options: Any) -> Any:
         try:
             return with_contract(make(**options))
@@ -151,12 +159,13 @@ def _custom_checker(name: str, model: Any) -> Callable[..., LinearizableChecker]
 def check_path(
     path: Path, options: CheckOptions, catalog: Catalog, *, began: float | None = None
 ) -> Checked:
-    """Check a run directory, the directory of a Jepsen or Maelstrom test, or a history file.
+    """Check a run directory, a Jepsen or Maelstrom test directory, or a history file.
 
-    ``began`` is when the budget started, on the monotonic clock; by default it starts now.
+    ``began`` is the start of the time budget on the monotonic clock, and defaults to now.
 
     Raises:
-        RequestError: no such path, a malformed file, an unknown model, or no model to judge by.
+        RequestError: the path does not exist, the file is malformed, or the model is unknown or
+            missing.
     """
     if not path.exists():
         raise RequestError(f"{path}: no such file or directory")
@@ -175,11 +184,11 @@ def map_paths(
     budget_mb: float,
     began: float,
 ) -> Iterator[T | HostError]:
-    """Yield ``function(path, began)`` for each path in order; ``began`` is None after the first.
+    """Yield ``function(path, began)`` for each path in order, passing None after the first path.
 
-    This process works alone at first, because most checks take less than a second and starting a
-    process takes a fifth of a second.  The remaining paths then go to one worker process per core, as
-    far as memory allows.  If a worker exits, the result of its path is a ``HostError``.
+    The first paths are checked in this process, because most checks take less than a second and
+    starting a process takes about 0.2 s. The remaining paths are spread over one worker process per
+    core, as far as memory allows. If a worker dies, the result for its path is a ``HostError``.
     """
     in_this_process = any(str(path).startswith(_OPEN_FILE_PREFIXES) for path in paths)
     alone_until_s = math.inf if in_this_process else time.process_time() + _ALONE_S
@@ -208,14 +217,14 @@ def _map_in_workers(
             result = results.pop(next_index)
             if isinstance(result, WorkerExit):
                 yield HostError(
-                    f"{next_path}: the process that checked it has ended ({result.reason})"
+                    f"{next_path}: the worker process exited during the check ({result.reason})"
                 )
             else:
                 yield result
 
 
 def _budget(options: CheckOptions, began: float, seconds: float = _BUDGET_S) -> Budget:
-    """What remains of the requested seconds (by default ``seconds``), and the memory limit."""
+    """Return the remaining budget. ``seconds`` applies unless the options set a time limit."""
     limit_s = seconds if options.budget_seconds is None else options.budget_seconds
     return Budget(
         limit_s + began - time.monotonic(), options.budget_mb, whole=options.own_process
@@ -223,32 +232,30 @@ def _budget(options: CheckOptions, began: float, seconds: float = _BUDGET_S) -> 
 
 
 def _unread_result(path: Path, history: Path, options: CheckOptions, resource: str) -> Checked:
-    """The result if the budget was spent before the history was read."""
+    """Return the result for a history that could not be read within the budget."""
     size = history.stat().st_size / 1e6
     remedy = "--budget-mb" if resource == "memory" else "--budget-seconds"
     result = Result(
         verdict=UNKNOWN,
-        summary=f"the budget was spent while {history.name} ({size:,.0f} MB) was read; allow more "
+        summary=f"the budget ran out while reading {history.name} ({size:,.0f} MB); allow more "
         f"{resource} with {remedy}, or split the history by key",
         reason="budget",
     )
     _write_report(History(), result, path, options)
-    return Checked(path=path, result=result, sentence=verdict_sentence(result), operations=0)
+    text = verdict_text(result)
+    return Checked(
+        path=path, result=result, sentence=text.sentence, details=text.details, operations=0
+    )
 
 
 def _write_report(
     history: History, result: Result, source: Path, options: CheckOptions
 ) -> None:
-    """Write the report of a history without a run, if one was requested."""
+    """Write the report for a standalone history, if one was requested."""
     if options.report is not None:
         from splitbrain.runner.report import write_history_report
 
         write_history_report(history, result, source, options.report)
-
-
-def _flag(option: str) -> str:
-    """The flag of an option, such as ``--nil-reads``."""
-    return f"--{option.replace('_', '-')}"
 
 
 # --- run directories ----------------------------------------------------------------------------
@@ -258,7 +265,8 @@ def _check_run(path: Path, options: CheckOptions, catalog: Catalog, began: float
     if options.independent or options.format not in ("auto", "jsonl"):
         given = "--independent" if options.independent else f"--format {options.format}"
         raise RequestError(
-            f"{path}: {given} is for history files, and this is a run directory; remove the option"
+            f"{path}: {given} applies only to history files, but this is a run directory; "
+            "remove the option"
         )
     file = path / "history.jsonl"
     if not file.exists() and file.with_suffix(".jsonl.gz").exists():
@@ -277,7 +285,7 @@ def _check_run(path: Path, options: CheckOptions, catalog: Catalog, began: float
     notes = run.notes
     if options.model is not None:
         try:
-            result = make_judge(options.model, {}, options, catalog, budget)(run.history)
+            result = make_model_check(options.model, {}, options, catalog, budget)(run.history)
         except BadOperation as error:
             raise _located(error, file, "jsonl", independent=False) from error
         notes += _result_notes(result, _file_model(options.model, catalog))
@@ -286,24 +294,30 @@ def _check_run(path: Path, options: CheckOptions, catalog: Catalog, began: float
         result = evaluate_run(parts, run.history, budget, **checker_options)
         result = complete_result(result, parts.spec, run.history, run.events, parts.system)
         if options.witness and not _checks_linearizability(parts):
-            notes += (f"{path}: --witness has no effect: the run has no linearizability check",)
+            notes += (
+                f"{path}: --witness has no effect, because the run has no linearizability check",
+            )
         if options.model_options().keys() & {"level", *_RUN_CHECKERS}:
-            notes += (f"{path}: checked with other settings; result.json is unchanged",)
+            notes += (
+                f"{path}: checked with different settings, so result.json was not updated",
+            )
             run = msgspec.structs.replace(run, spec=parts.spec)
         else:
             result = with_tried_faults(result, tried_faults_of(run.result))
             try:
                 write_result(path, with_overview(result, run))
             except HostError as error:  # a read-only archive can still be checked
-                notes += (f"{error}; the verdict was not kept",)
+                notes += (f"{error}; the verdict was not saved",)
     if options.report is not None:
         from splitbrain.runner.report import write_run_report
 
         write_run_report(run, result, parts_of(run.spec, catalog), options.report)
+    text = verdict_text(result, run.history, run.spec, run.faults)
     return Checked(
         path=path,
         result=result,
-        sentence=verdict_sentence(result, run.history, run.spec, run.faults),
+        sentence=text.sentence,
+        details=text.details,
         operations=run.operations,
         spec=run.spec,
         seconds=run.seconds,
@@ -314,17 +328,18 @@ def _check_run(path: Path, options: CheckOptions, catalog: Catalog, began: float
 def _run_checkers(
     path: Path, spec: TestSpec, options: CheckOptions, catalog: Catalog
 ) -> tuple[Parts, dict[str, Any]]:
-    """The parts that check a run at the requested level, and the options for its checkers.
+    """Return the parts that check a run at the requested level, and the options for its checkers.
 
     Raises:
-        RequestError: no checker of the run uses one of the options.
+        RequestError: an option does not apply to any of the run's checkers.
     """
     parts = parts_of(spec, catalog)
     given = options.model_options()
     if "level" in given:
         if parts.workload.vocabulary != "txn":
             raise RequestError(
-                f"{path}: --level is for transactions, and the workload {spec.workload} has none"
+                f"{path}: --level applies only to transactions, but the {spec.workload} "
+                "workload has none; remove --level"
             )
         level = level_of(given.pop("level"))
         spec = msgspec.structs.replace(
@@ -336,20 +351,20 @@ def _run_checkers(
         if name in ("order", "engine"):
             if not _checks_linearizability(parts):
                 raise RequestError(
-                    f"{path}: {_flag(name)} is for operations that must be linearizable, and those "
-                    f"of {spec.workload} need not be"
+                    f"{path}: {flag_of(name)} applies only to linearizability checks, but the "
+                    f"{spec.workload} workload has none; remove the option"
                 )
         elif name != "witness" and _RUN_CHECKERS.get(name, set()).isdisjoint(checkers):
             raise RequestError(
-                f"{path}: {_flag(name)} does not apply to a run of {spec.workload}, which is checked "
-                "with its own settings; remove the option, or add --model or --txn to check only "
-                "the run's history"
+                f"{path}: {flag_of(name)} does not apply to a {spec.workload} run, which is "
+                "checked with its own settings; remove the option, or add --model or --txn "
+                "to check the history alone"
             )
     return parts, {name.replace("_", "-"): value for name, value in given.items()}
 
 
 def _checks_linearizability(parts: Parts) -> bool:
-    """Whether a run has a linearizability checker, possibly inside wrappers."""
+    """Return whether a run has a linearizability checker, possibly inside wrappers."""
     for checker in parts.workload.checkers.values():
         inner: object = checker
         while inner is not None:
@@ -365,26 +380,26 @@ def _checks_linearizability(parts: Parts) -> bool:
 def _check_jepsen_test(
     path: Path, options: CheckOptions, catalog: Catalog, began: float
 ) -> Checked:
-    """Check a test's history; its directory provides the model and options that were not given."""
+    """Check a Jepsen test's history. The directory supplies defaults for the model and options."""
     test = find_test(path)
     notes = [f"{path}: reading {test.history.name}"]
     if options.model is None and test.model is not None:
         options = msgspec.structs.replace(options, model=test.model)
-        notes.append(f"{path}: the model is {test.model}, according to {test.model_source}")
+        notes.append(f"{path}: using the model {test.model}, from {test.model_source}")
     given = options.model_options()
     stated = test.options(options.model or "")
-    if "initial" in given:  # it states the accounts and the total
+    if "initial" in given:  # the initial value determines the accounts and the total
         given |= {"accounts": None, "total": None}
     stated = _with_one_level(path, {name: stated[name] for name in stated if name not in given})
     notes += [
-        f"{path}: {_flag(name)} is {stated[name]}, according to jepsen.log" for name in stated
+        f"{path}: using {flag_of(name)} {stated[name]}, from jepsen.log" for name in stated
     ]
     checked = _check_file(test.history, options, catalog, began, stated)
     return msgspec.structs.replace(checked, path=path, notes=(*notes, *checked.notes))
 
 
 def _with_one_level(path: Path, stated: Mapping[str, Any]) -> dict[str, Any]:
-    """The options of a Jepsen test, with the strongest of its consistency models as the level.
+    """Replace a Jepsen test's list of consistency models with the strongest of them.
 
     Raises:
         RequestError: a consistency model is unknown, or none implies all the others.
@@ -398,8 +413,8 @@ def _with_one_level(path: Path, stated: Mapping[str, Any]) -> dict[str, Any]:
         levels = ()
     if len(levels) != 1:
         raise RequestError(
-            f"{path}: the test's consistency models ({', '.join(map(str, names))}) do not name one "
-            "known isolation level; give --level"
+            f"{path}: cannot derive one isolation level from the test's consistency models "
+            f"({', '.join(map(str, names))}); choose one with --level"
         )
     return {**stated, "level": levels[0]}
 
@@ -411,7 +426,7 @@ def _check_file(
     began: float,
     stated: Mapping[str, Any] = {},
 ) -> Checked:
-    """Check a history file; ``stated`` are the model's options according to the file's directory."""
+    """Check a history file. ``stated`` holds the model options found in the file's directory."""
     budget = _budget(options, began)
     independent = _independent(options, catalog)
     try:
@@ -421,17 +436,17 @@ def _check_file(
                 recorded = formats.read(file, options.format, independent=independent)
             recorded = msgspec.structs.replace(recorded, options={**recorded.options, **stated})
             try:
-                judgement = _judge_file(file, recorded, options, catalog, budget)
+                outcome = _check_recorded_file(file, recorded, options, catalog, budget)
             except (BadOperation, NoTransactions, Contradiction) as error:
                 raise _located(error, file, recorded.format, independent) from error
     except BudgetExhausted as spent:
         return _unread_result(path, path, options, str(spent))
-    return _conclude(path, recorded, judgement, options, catalog)
+    return _conclude(path, recorded, outcome, options, catalog)
 
 
 @rare_garbage_collection()
 def _check_events(events: Iterable[Op], options: CheckOptions, catalog: Catalog) -> Checked:
-    """Check events in memory, with the result that a JSON lines file of them would have."""
+    """Check events in memory, with the same result as for a JSON Lines file that contains them."""
     if options.format not in ("auto", "jsonl"):
         raise RequestError(
             f"format={options.format!r} applies only to files; remove the argument"
@@ -444,16 +459,16 @@ def _check_events(events: Iterable[Op], options: CheckOptions, catalog: Catalog)
     settled = order_events(source)
     recorded = Recorded(history=settled.history, format="jsonl", settled=settled)
     try:
-        judgement = _judge_file(_IN_MEMORY, recorded, options, catalog, budget)
+        outcome = _check_recorded_file(_IN_MEMORY, recorded, options, catalog, budget)
     except Contradiction as error:
         raise BadOperation(error.op, error.problem) from error
     except BudgetExhausted as spent:
-        judgement = Judgement(over_budget(spent), recorded.history)
-    return _conclude(_IN_MEMORY, recorded, judgement, options, catalog)
+        outcome = CheckedHistory(over_budget(spent), recorded.history)
+    return _conclude(_IN_MEMORY, recorded, outcome, options, catalog)
 
 
 def _json_copies(events: Iterable[Op]) -> list[Op]:
-    """The events as a file would store them: checkers expect JSON values, and readers modify events."""
+    """Copy the events through JSON, because checkers expect JSON values and readers modify events."""
     if not isinstance(events, Iterable):
         raise RequestError(f"expected a path, a History or a list of Op, not {events!r}")
     copies = []
@@ -470,28 +485,28 @@ def _json_copies(events: Iterable[Op]) -> list[Op]:
 
 
 def _independent(options: CheckOptions, catalog: Catalog) -> bool | None:
-    """Whether values are ``[key value]``; None if that is to be inferred from the reads."""
+    """Return whether values are ``[key value]`` pairs, or None to infer that from the reads."""
     if options.independent is None and _has_structured_values(options.model, catalog):
         return False
     return options.independent
 
 
-def _judge_file(
+def _check_recorded_file(
     file: str | os.PathLike[str],
     recorded: Recorded,
     options: CheckOptions,
     catalog: Catalog,
     budget: Budget,
-) -> Judgement:
-    """The verdict of the events that were read."""
+) -> CheckedHistory:
+    """Check the events that were read from a file."""
     model = options.model or recorded.model
     if model is None:
         needed = "--txn list-append or --txn rw-register"
         if options.level is None:
             needed = f"--model, such as register (see splitbrain list models), or {needed}"
         raise RequestError(
-            f"{file}: a {recorded.format} history does not say what it is a history of; "
-            f"give {needed}"
+            f"{file}: cannot infer the model of this {recorded.format} history; specify "
+            f"{needed}"
         )
     if recorded.format == formats.PLUME:
         _reject_real_time(file, options)
@@ -499,30 +514,32 @@ def _judge_file(
     if not _has_structured_values(model, catalog):
         with enforced(budget):
             notes = find_contradictions(recorded.history, transactions=model in TRANSACTIONS)
-    judgement = judge_recorded(recorded, model, options, catalog, budget)
-    result = judgement.result
+    outcome = check_recorded(recorded, model, options, catalog, budget)
+    result = outcome.result
     if recorded.format == formats.PLUME and "holds" in result.stats:
         result = _without_real_time_levels(result)
-    return Judgement(result, judgement.history, (*notes, *judgement.notes))
+    return CheckedHistory(result, outcome.history, (*notes, *outcome.notes))
 
 
 def _conclude(
     path: Path,
     recorded: Recorded,
-    judgement: Judgement,
+    outcome: CheckedHistory,
     options: CheckOptions,
     catalog: Catalog,
 ) -> Checked:
-    """Write the report, and collect the sentence and the notes of a verdict."""
-    result, history = judgement.result, judgement.history
+    """Write the report, and assemble the verdict's text and notes."""
+    result, history = outcome.result, outcome.history
     _write_report(history, result, path, options)
     result_notes = _result_notes(result, _file_model(options.model, catalog))
+    text = verdict_text(result, history)
     return Checked(
         path=path,
         result=result,
-        sentence=verdict_sentence(result, history),
-        operations=sum(op.type == "invoke" and op.process >= 0 for op in history),
-        notes=(*recorded.notes, *judgement.notes, *result_notes),
+        sentence=text.sentence,
+        details=text.details,
+        operations=sum(op.type == "invoke" and op.process != NEMESIS for op in history),
+        notes=(*recorded.notes, *outcome.notes, *result_notes),
     )
 
 
@@ -532,7 +549,7 @@ def _located(
     format_: str,
     independent: bool | None,
 ) -> MalformedFile:
-    """The error with the line of its event, or with the event's number if there are no lines."""
+    """Add the event's line to an error, or the event's number if the format has no lines."""
     if error.op is None:
         return MalformedFile(file, None, error.problem)
     line = formats.line_of(file, format_, error.op, independent=independent)
@@ -555,7 +572,7 @@ def _needs_real_time(level: str) -> bool:
 
 
 def _without_real_time_levels(result: Result) -> Result:
-    """The result without claims about real time, which hold trivially if it was not recorded."""
+    """Remove the real-time levels from a result. They hold trivially if no times were recorded."""
     holding = set[str]().union(*map(weaker, result.stats["holds"]))
     stats = {
         **result.stats,
@@ -568,9 +585,9 @@ def _without_real_time_levels(result: Result) -> Result:
 
 
 def _reject_real_time(file: str | os.PathLike[str], options: CheckOptions) -> None:
-    """Reject options that need the real-time order of transactions, for a format without it."""
+    """Reject options that need the real-time order of transactions, which the format omits."""
     if options.level and _needs_real_time(level_of(options.level)):
-        given, remedy = f"--level {options.level}", "choose a strong-session- level"
+        given, remedy = f"--level {options.level}", "choose a strong-session-* level instead"
     elif "realtime" in (options.versions or ""):
         given, remedy = "--versions realtime", "remove it"
     else:
@@ -581,7 +598,7 @@ def _reject_real_time(file: str | os.PathLike[str], options: CheckOptions) -> No
 
 
 def _result_notes(result: Result, file_model: type[FileModel] | None) -> tuple[str, ...]:
-    """What a file model has inferred; for transactions, the levels that hold and the assumptions."""
+    """Return notes on what the model inferred and, for transactions, on which levels hold."""
     if file_model is not None:
         return result.assumed
     if "ruled_out" not in result.stats:
@@ -595,6 +612,6 @@ def _result_notes(result: Result, file_model: type[FileModel] | None) -> tuple[s
     if missing is None:
         return notes
     if not missing:
-        return (*notes, "the last reads are missing no acknowledged write")
+        return (*notes, "the final reads contain every acknowledged write")
     writes = "write" if missing == 1 else "writes"
-    return (*notes, f"the last reads are missing {missing:,} acknowledged {writes}")
+    return (*notes, f"the final reads are missing {missing:,} acknowledged {writes}")

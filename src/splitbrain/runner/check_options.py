@@ -1,6 +1,6 @@
-"""The arguments of a check and their validation, for ``splitbrain check`` and ``splitbrain.check``.
+"""Parses and validates the arguments of ``splitbrain check`` and ``splitbrain.check``.
 
-The command's flags import this module, so it must stay cheap to import.
+``splitbrain --help`` imports this module, so it must stay fast to import.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from splitbrain.errors import RequestError, UnknownName
 
 TxnModel = Literal["list-append", "rw-register"]
 NilReads = Literal["value", "wildcard"]
-Promise = Literal["at-least-once", "exactly-once", "fifo"]
+Guarantee = Literal["at-least-once", "exactly-once", "fifo"]
 _Positive = Annotated[float, Meta(gt=0)]
 
 _MODEL_OPTIONS: Final = (
@@ -31,13 +31,14 @@ _MODEL_OPTIONS: Final = (
 
 
 class CheckOptions(msgspec.Struct, frozen=True, kw_only=True):
-    """The values of the flags of ``splitbrain check``, whose help describes them.
+    """The values of the flags of ``splitbrain check``. See its help for their meaning.
 
     Attributes:
-        model: the value of ``--model`` or ``--txn``; None for the model of the format or the run.
-        initial_is_nil: None was given explicitly as the initial value.
-        own_process: the process exists only for checking, so ``budget_mb`` limits all of its memory.
-            Otherwise it limits the growth.
+        model: the value of ``--model`` or ``--txn``. None uses the model of the format or the run.
+        initial_is_nil: whether None was given explicitly as the initial value.
+        promise: the value of ``--guarantee``.
+        own_process: whether the process exists only for checking. If so, ``budget_mb`` limits its
+            total memory, and otherwise only its growth.
     """
 
     model: str | None = None
@@ -60,11 +61,11 @@ class CheckOptions(msgspec.Struct, frozen=True, kw_only=True):
     negative_balances: bool = False
     group_size: Annotated[int, Meta(ge=2)] | None = None
     converge_seconds: Annotated[float, Meta(ge=0, le=1e9)] | None = None
-    promise: Promise | None = None
+    promise: Guarantee | None = None
     own_process: bool = True
 
     def model_options(self) -> dict[str, Any]:
-        """The options for the model that the user has given."""
+        """Return the model options that the user specified."""
         defaults = CheckOptions()
         return {
             name: getattr(self, name)
@@ -74,8 +75,17 @@ class CheckOptions(msgspec.Struct, frozen=True, kw_only=True):
         }
 
 
+def flag_of(option: str) -> str:
+    """Return the flag that sets a field of ``CheckOptions``.
+
+    >>> flag_of("nil_reads"), flag_of("promise")
+    ('--nil-reads', '--guarantee')
+    """
+    return "--guarantee" if option == "promise" else f"--{option.replace('_', '-')}"
+
+
 def parse_arguments(arguments: Mapping[str, Any], *, own_process: bool) -> CheckOptions:
-    """Validate arguments named like the flags.  None means "not given", except for ``initial``.
+    """Validate arguments that are named after the flags. None means unset, except for ``initial``.
 
     >>> parse_arguments({"model": "bank", "accounts": ["a", "b"]}, own_process=True).model_options()
     {'accounts': 'a,b'}
@@ -85,11 +95,11 @@ def parse_arguments(arguments: Mapping[str, Any], *, own_process: bool) -> Check
     """
     types = {field.name: field.type for field in msgspec.structs.fields(CheckOptions)}
     del types["initial_is_nil"], types["own_process"]
-    types["txn"] = TxnModel
+    types |= {"txn": TxnModel, "guarantee": types["promise"]}
     values: dict[str, Any] = {}
     for name, value in arguments.items():
         if name not in types:
-            raise UnknownName("argument", name, [*types, "load"])
+            raise UnknownName("argument", name, {*types, "load"} - {"promise"})
         if value is not None:
             values[name] = _parse_value(name, value, types[name])
     if math.isinf(values.get("budget_mb", 0) * (1 << 20)):
@@ -98,10 +108,14 @@ def parse_arguments(arguments: Mapping[str, Any], *, own_process: bool) -> Check
         )
     if "txn" in values:
         if "model" in values:
-            raise RequestError(
-                "--txn and --model both say what the history is of: give one of them"
-            )
+            raise RequestError("--txn and --model cannot be used together; remove one of them")
         values["model"] = values.pop("txn")
+    if "guarantee" in values:
+        if "promise" in values:
+            raise RequestError(
+                "guarantee is set twice, because promise is an older name for it; remove promise"
+            )
+        values["promise"] = values.pop("guarantee")
     initial_is_nil = "initial" in arguments and arguments["initial"] is None
     return CheckOptions(**values, initial_is_nil=initial_is_nil, own_process=own_process)
 
@@ -109,18 +123,22 @@ def parse_arguments(arguments: Mapping[str, Any], *, own_process: bool) -> Check
 def _parse_value(name: str, value: Any, type_: Any) -> Any:
     if name == "initial":
         try:
-            return json.loads(json.dumps(value))  # like the values of a history: no tuples
+            return json.loads(json.dumps(value))  # histories contain lists, not tuples
         except (TypeError, ValueError, RecursionError) as error:
-            raise RequestError(f"initial must be a JSON value: {error}") from error
+            raise RequestError(
+                f"invalid value for initial: expected a JSON value ({error})"
+            ) from error
     if name == "report":
         if not isinstance(value, str | os.PathLike) or Path(value).is_dir():
-            raise RequestError(f"report={value!r}: expected the path of a file")
+            raise RequestError(
+                f"invalid value {value!r} for report: expected the path of a file"
+            )
         return Path(value)
     if name in ("accounts", "versions") and isinstance(value, int | list | tuple):
         return str(value) if isinstance(value, int) else ",".join(map(str, value))
     if get_origin(type_) in (Union, UnionType):
-        type_ = get_args(type_)[0]  # without None
+        type_ = get_args(type_)[0]  # drop None from the union
     try:
         return convert(value, type_)
     except ValueError as error:
-        raise RequestError(f"{name}={value!r}: {error}") from error
+        raise RequestError(f"invalid value {value!r} for {name}: {error}") from error

@@ -1,4 +1,4 @@
-"""Finds out which systems, substrates and faults this machine supports, for ``splitbrain doctor``."""
+"""Detects which systems, substrates and faults this machine supports, for ``splitbrain doctor``."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ import importlib.metadata
 import os
 import platform
 import shutil
+import textwrap
 from collections.abc import Mapping, Sequence
 
 import splitbrain
@@ -18,32 +19,83 @@ from splitbrain.runner.catalog import Catalog, make_system
 from splitbrain.runner.resolve import abilities
 
 Row = tuple[str, str, str]
-_LOSES_POWER = "any program can lose power, and have a slow, failing or full disk"
+_WIDTH = 80
+_PACKAGES = ("msgspec", "numpy", "networkx", "grpcio", "protobuf")
+_LOSES_POWER = "power loss and slow, failing or full disks work with any program"
 
 
 def diagnose(catalog: Catalog) -> Sequence[Row]:
+    """Return a row of feature, "yes" or "no", and a note for everything that a test may need."""
     python = f"{platform.python_version()} on {platform.system()} {platform.release()}"
     rows: list[Row] = [
         ("splitbrain", "yes", splitbrain.__version__),
         ("python", "yes", python),
         ("cores", "yes", str(os.cpu_count())),
     ]
-    for package in ("msgspec", "numpy", "networkx", "grpcio", "protobuf"):
+    for package in _PACKAGES:
         try:
             rows.append((package, "yes", importlib.metadata.version(package)))
         except importlib.metadata.PackageNotFoundError:
-            rows.append((package, "no", "pip install splitbrain installs it"))
+            rows.append((package, "no", "reinstall it with pip install splitbrain"))
     browser = shutil.which("chromium")
-    words = browser or "only the tests of the report need it: apt-get install chromium"
-    rows.append(("chromium", "yes" if browser else "no", words))
+    note = (
+        browser or "needed only by splitbrain's own browser tests; run apt-get install chromium"
+    )
+    rows.append(("chromium", "yes" if browser else "no", note))
     rows.extend(_system_row(name, catalog) for name in catalog.systems)
     for name in catalog.substrates:
         rows.extend(_substrate_rows(name, catalog))
     return rows
 
 
+def summarize(rows: Sequence[Row]) -> list[str]:
+    """Condense the rows of ``diagnose`` to one screen of at most 24 lines and 80 columns."""
+    notes = {feature: note for feature, _, note in rows}
+    is_available = {feature: status == "yes" for feature, status, _ in rows}
+
+    def names(flag: str) -> dict[str, bool]:
+        return {
+            feature.removeprefix(flag): available
+            for feature, available in is_available.items()
+            if feature.startswith(flag)
+        }
+
+    machine = f"Python {notes['python']}, {notes['cores']} cores"
+    lines = _wrap("", f"splitbrain {notes['splitbrain']}, {machine}")
+    if missing_packages := [name for name in _PACKAGES if not is_available[name]]:
+        lines += _wrap("", f"Missing Python packages: {', '.join(missing_packages)}")
+    lines += ["", "Substrates (--on)"]
+    for name, available in names("--on ").items():
+        unsupported = [fault for fault in Fault if not is_available.get(f"{name}: {fault}")]
+        if not available:
+            text = f"unavailable: {notes[f'--on {name}']}"
+        elif unsupported:
+            text = f"available, with all faults except {', '.join(unsupported)}"
+        else:
+            text = "available, with all faults"
+        lines += _wrap(f"  {name:8}", text)
+    lines += ["", "Systems (--system)"]
+    for label, wanted in (("available", True), ("not installed", False)):
+        if systems := [name for name, found in names("--system ").items() if found == wanted]:
+            lines += _wrap(f"  {label:15}", ", ".join(systems))
+    return [*lines, "", "For reasons and remedies, run 'splitbrain doctor --details'."]
+
+
+def _wrap(label: str, text: str) -> list[str]:
+    """Wrap a text next to its label, and truncate it after two lines."""
+    return textwrap.wrap(
+        text,
+        _WIDTH,
+        initial_indent=label,
+        subsequent_indent=" " * len(label),
+        break_on_hyphens=False,
+        max_lines=2,
+        placeholder=" ...",
+    )
+
+
 def _system_row(name: str, catalog: Catalog) -> Row:
-    """Whether the system can be tested on this machine, perhaps with further options."""
+    """Report whether the system can be tested on this machine, possibly with more options."""
     row_name = f"--system {name}"
     spec = TestSpec(workload="register", system=name, substrate="local", nodes=("n1",))
     try:
@@ -63,7 +115,7 @@ def _substrate_rows(name: str, catalog: Catalog) -> list[Row]:
     missing: Mapping[Fault, str] = substrate.missing
     reasons = {missing.get(fault, "") for fault in Fault}
     if not substrate.supports and len(reasons) == 1:
-        (reason,) = reasons  # reported once
+        (reason,) = reasons  # every fault has the same reason, so report it once
         return [(f"--on {name}", "no", reason)]
     rows = [(f"--on {name}", "yes", "")]
     if name == "docker":
@@ -75,37 +127,37 @@ def _substrate_rows(name: str, catalog: Catalog) -> list[Row]:
             TestSpec(workload="register", substrate=substrate.name)
         )
     except RequestError:
-        impossible = {}  # what hosts support is known once a test names them
+        impossible = {}  # the hosts' capabilities are unknown until a test names them
     available, why_not = abilities(catalog, substrate, impossible)
     for fault in Fault:
-        answer = "yes" if fault in available else "no"
-        rows.append((f"{name}: {fault}", answer, why_not.get(fault, "")))
+        status = "yes" if fault in available else "no"
+        rows.append((f"{name}: {fault}", status, why_not.get(fault, "")))
     return rows
 
 
 def _docker_rows() -> list[Row]:
-    """The engine, and the image of nodes in it."""
+    """Report on FUSE, the Docker engine and the node image."""
     from splitbrain.substrates.docker.image import connect, engine_errors, find, image_tag
     from splitbrain.substrates.docker.substrate import DockerSubstrate
 
     no_power = DockerSubstrate().why_no_mounts(TestSpec(workload="register"))
     rows: list[Row] = [("docker: FUSE", "no" if no_power else "yes", no_power or _LOSES_POWER)]
     try:
-        with contextlib.closing(connect()) as client, engine_errors("asking for its version"):
+        with contextlib.closing(connect()) as client, engine_errors("querying its version"):
             rows.append(("docker: engine", "yes", str(client.version()["Version"])))
             image = find(client)
     except SplitbrainError as error:
         return [*rows, ("docker: engine", "no", str(error))]
     if image is not None and image.current:
-        words = f"{image.tag}, {image.size_bytes / 1e6:.0f} MB, on {image.base}"
-        return [*rows, ("docker: image", "yes", words)]
-    state = f"{image_tag()} is {'stale' if image is not None else 'not there'}"
-    remedy = "the next run builds it, as does: splitbrain image build"
+        note = f"{image.tag}, {image.size_bytes / 1e6:.0f} MB, based on {image.base}"
+        return [*rows, ("docker: image", "yes", note)]
+    state = f"{image_tag()} is {'out of date' if image is not None else 'missing'}"
+    remedy = "the next run builds it, or run splitbrain image build"
     return [*rows, ("docker: image", "no", f"{state}; {remedy}")]
 
 
 def _local_rows() -> list[Row]:
-    """How the processes of a node are paused and killed, and whether any program can lose power."""
+    """Report on cgroups, which pause and kill nodes, and on FUSE, which simulates power loss."""
     from splitbrain.substrates.lossy_disk.client import why_impossible
 
     problem = why_impossible()
@@ -119,10 +171,10 @@ def _cgroup_row() -> Row:
         return (
             "local: cgroups",
             "yes",
-            f"each node is paused and killed in one below {parent}",
+            f"each node is paused and killed through its own cgroup under {parent}",
         )
-    words = (
-        "each process of a node is paused and killed by a signal; for a cgroup a node be root, or let "
-        "systemd-run --user --scope -p Delegate=yes start splitbrain"
+    note = (
+        "a node's processes are paused and killed individually with signals; to use "
+        "cgroups, run splitbrain as root or under systemd-run --user --scope -p Delegate=yes"
     )
-    return ("local: cgroups", "no", words)
+    return ("local: cgroups", "no", note)

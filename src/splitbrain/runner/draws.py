@@ -1,9 +1,9 @@
-"""What ``splitbrain run --nemesis all`` adds: waves of faults, actions of the system, random options.
+"""The randomization that ``run --nemesis all`` adds: fault waves, system actions and options.
 
-Each seed draws different settings: the TTL of locks, the jitter of links, how often snapshots are
-taken, whether leases serve reads, which store is slow.  Options that the user gives are not drawn.  The
-drawn ones are in the spec like any other option, so the command that repeats the run contains them.
-Stored specs, drills and tests in Python draw nothing.
+Each seed selects different settings, such as the lock TTL, link jitter, snapshot frequency, lease
+reads and which store is slow. Options that the user sets are never randomized. The selected values
+are stored in the spec like any other option, so the repeat command includes them. Stored specs,
+drills and pytest tests are not randomized.
 """
 
 from __future__ import annotations
@@ -24,16 +24,17 @@ from splitbrain.runner.resolve import inside_model
 from splitbrain.substrates.local.testbed import LocalOptions
 
 _SAMPLE_SIZE = 2
-"""How many of the further faults are added; with more, a minute would be too short to prove each."""
+"""The number of optional faults to add. A one-minute run is too short to prove the effect of more."""
 
 _JITTERS_MS = (0, 5, 20, 60)
 
 
 def with_draws(spec: TestSpec, catalog: Catalog) -> TestSpec:
-    """The spec of a run under ``--nemesis all``; with ``--option rotation=turns`` it is unchanged.
+    """Return the spec with the random choices of ``--nemesis all`` added.
 
-    The spec of a system without ``draws`` is unchanged, too: its nodes do not report their state, so
-    overlapping faults would mostly mask each other.
+    The spec is unchanged with ``--option rotation=turns``. It is also unchanged for a system
+    without ``draws``, whose nodes do not report their state, because overlapping faults would
+    mostly mask each other.
     """
     system = make_system(spec, catalog)
     draw_options = system.draws
@@ -63,7 +64,7 @@ def with_draws(spec: TestSpec, catalog: Catalog) -> TestSpec:
 
 
 def _link_options(spec: TestSpec) -> Mapping[str, Scalar]:
-    """The option for jitter, on substrates whose links can have it permanently."""
+    """Choose the link jitter, on substrates that support permanent jitter."""
     if spec.substrate != "sim" and not (
         spec.substrate == "local" and LocalOptions.of(spec).proxies
     ):
@@ -73,11 +74,12 @@ def _link_options(spec: TestSpec) -> Mapping[str, Scalar]:
 
 
 def possible_faults(spec: TestSpec, catalog: Catalog, system: System) -> Faults:
-    """The bundled faults that the test can have, inside the system's fault model.
+    """Return the bundled faults that the test supports and that are within the system's fault model.
 
-    Faults that damage data are left out: a test has them only if it names them.
+    Faults that damage data are excluded, because a test must request them by name.
     """
-    # A system without faults of its own may offer the admin actions that another one's faults use.
+    # A system without its own faults may still offer admin actions that another system's faults
+    # use.
     borrows = system.admin_actions and not system.faults_of
     nemeses = bundled_faults(None if borrows else system.faults_of).nemeses
     kinds = {name: fault.kinds for name, fault in nemeses.items()}

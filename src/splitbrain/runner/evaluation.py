@@ -1,11 +1,11 @@
-"""From a history to a verdict: chooses the checkers and combines their results.
+"""Chooses the checkers for a history, and combines their results into a verdict.
 
-A run is judged by its workload's checkers, by ``undecodable`` and ``node-crash``, and by
-``earned``: if the run tested nothing, a valid history is ``unknown``.  ``availability``,
-``unhandled`` and ``stats`` add figures.  A history file is judged by its model, and by
-``undecodable`` if it holds undecodable answers.
+A run is checked by its workload's checkers and by ``undecodable``, ``node-crash`` and ``earned``.
+The last of these changes valid to unknown if the run tested too little. ``availability``,
+``unhandled`` and ``stats`` only add statistics. A history file is checked against its model, and
+also by ``undecodable`` if it contains undecodable responses.
 
-Modules that only runs need are imported inside functions, so that the check of a file starts quickly.
+Modules that only runs need are imported inside functions, so that checking a file starts quickly.
 """
 
 from __future__ import annotations
@@ -40,6 +40,7 @@ from splitbrain.history.op import NEMESIS
 from splitbrain.results.bands import left_out_counts
 from splitbrain.results.runs import StoredRun
 from splitbrain.runner.catalog import Catalog, Parts, parts_of
+from splitbrain.runner.check_options import flag_of
 
 if TYPE_CHECKING:
     from splitbrain.checkers.earned import Expectation
@@ -47,14 +48,16 @@ if TYPE_CHECKING:
 EXIT_CODES: dict[Verdict, int] = {"valid": 0, "invalid": 1, "unknown": 3}
 _WORST_FIRST = (1, 4, 2, 3, 0)
 _GRACE_S = 1.0
-"""Checkers that check the budget themselves have this long to return what they have found."""
+"""Extra time for checkers that monitor the budget themselves to return a partial result."""
 _LAST_EVENTS = 100
-"""The comparison of replicas is among this many events at the end of a run."""
-_INDEPENDENT_HINT = "every request is a pair: if that is [key value], give --independent"
+"""The replica comparison occurs within this many events of the end of a run."""
+_INDEPENDENT_HINT = (
+    "every request's value is a pair; if these are [key value] pairs, add --independent"
+)
 
 
 def worst_exit(codes: list[int]) -> int:
-    """The exit code of many runs: the worst wins in the order 1, 4, 2, 3, 0.
+    """Combine the exit codes of several runs. The order of precedence is 1, 4, 2, 3, 0.
 
     >>> worst_exit([0, 3, 1, 4]), worst_exit([0, 3]), worst_exit([])
     (1, 3, 0)
@@ -63,7 +66,7 @@ def worst_exit(codes: list[int]) -> int:
 
 
 def expectation(parts: Parts) -> Expectation:
-    """What a run must show for a verdict of valid."""
+    """Return the conditions that a run must meet to be valid."""
     from splitbrain.checkers.earned import Expectation
     from splitbrain.nemesis.rotation import RotationOptions
     from splitbrain.runner.faults import faults_of
@@ -79,7 +82,7 @@ def expectation(parts: Parts) -> Expectation:
     visible_spec = parts.catalog.spec_for_builtins(spec)
     options, rotation = RunOptions.of(visible_spec), RotationOptions.of(visible_spec)
     functions, workers = workload.functions, frozenset(range(spec.concurrency))
-    if spec.operations:  # the run calls these and no others
+    if spec.operations:  # a scripted run calls only the functions in its script
         scripted = {operation.f for operation in spec.operations}
         functions = tuple(f for f in functions if f in scripted)
         workers = frozenset(operation.worker for operation in spec.operations)
@@ -113,9 +116,9 @@ def expectation(parts: Parts) -> Expectation:
 def evaluate_run(
     parts: Parts, history: History, budget: Budget | None = None, **checker_options: Any
 ) -> Result:
-    """The verdict of a run, from its spec and its history alone.
+    """Compute the verdict of a run from its spec and its history alone.
 
-    ``checker_options`` are for all checkers, such as ``witness``.
+    ``checker_options``, such as ``witness``, are passed to every checker.
     """
     from splitbrain.checkers.availability import AvailabilityChecker
     from splitbrain.checkers.durability import DURABILITY
@@ -134,7 +137,7 @@ def evaluate_run(
         checkers[NODE_INVARIANTS] = InvariantChecker()
     if misses_table(history):
         checkers.setdefault(LOST_TABLE, LostTableChecker())
-    for name in (REPLICAS, DURABILITY):  # last: that a run tested nothing is reported first
+    for name in (REPLICAS, DURABILITY):  # move these last, so that ``earned`` is reported first
         if name in checkers:
             checkers[name] = checkers.pop(name)
     if budget is None:
@@ -147,17 +150,17 @@ def evaluate_run(
     level = ConsistencyOptions.of(parts.catalog.spec_for_builtins(parts.spec)).level
     if is_contradictory and level is None:
         summary = (
-            f"{result.summary}; by the timestamps of the transactions all is right, so they are wrong, "
-            "or clients are"
+            f"{result.summary}. The transactions' timestamps show no anomaly, so either the "
+            "timestamps or the clients' observations are wrong"
         )
         result = msgspec.structs.replace(result, summary=summary)
     if result.verdict == UNKNOWN:
         is_external = RunOptions.of(parts.spec).endpoints is not None
-        result = _with_findings(result, history, external=is_external)
+        result = _note_no_anomaly(result, external=is_external)
     lost = acknowledged_lost(result)
     if lost is None:
         return result
-    # Also among the figures of ``availability``, which a drill may limit.
+    # Copy the count to the statistics of ``availability``, on which a drill can set limits.
     figures = result.checkers["availability"]
     figures = msgspec.structs.replace(figures, stats={**figures.stats, "lost": lost})
     updated_results = {**result.checkers, "availability": figures}
@@ -165,14 +168,14 @@ def evaluate_run(
 
 
 def stored_verdict(run: StoredRun, catalog: Catalog) -> Result:
-    """The verdict in a run's result.json.  A run without one is checked now."""
+    """Return the verdict from a run's result.json, or check the run if that file is missing."""
     return run.result or evaluate_run(parts_of(run.spec, catalog), run.history)
 
 
-def _with_findings(result: Result, history: History, *, external: bool) -> Result:
-    """If only ``earned`` or durability withholds the verdict, say that no anomaly was found.
+def _note_no_anomaly(result: Result, *, external: bool) -> Result:
+    """Add "no anomaly" to the summary if only ``earned`` or durability makes the verdict unknown.
 
-    ``external``: the servers ran before the test, so their faults are caused by the user.
+    ``external`` means that the cluster already existed, so any faults were caused by the user.
     """
     from splitbrain.checkers.durability import DURABILITY
 
@@ -182,19 +185,17 @@ def _with_findings(result: Result, history: History, *, external: bool) -> Resul
     )
     if any(part.verdict != VALID for part in others):
         return result
-    summary = (
-        f"{result.summary}; no anomaly in {sum(1 for _ in history.invocations())} operations"
-    )
+    summary = f"{result.summary}; no anomaly was found"
     if external and earned.reason == "refused":
-        summary += "; splitbrain mark tells a run of a failover of your own"
+        summary += "; if you caused a failover during the run, record it with splitbrain mark"
     return msgspec.structs.replace(result, summary=summary)
 
 
 def acknowledged_lost(result: Result) -> int | None:
-    """How many acknowledged operations were lost, at least; None if no checker knows.
+    """Return a lower bound on the number of lost acknowledged operations, or None if unknown.
 
-    A set checker counts them.  A linearizability checker reports one anomaly per key, which may hide a
-    loss; only a valid history has none for certain.
+    A set checker counts them exactly. A linearizability checker reports only one anomaly per key,
+    which may hide a loss, so it proves that nothing was lost only if the history is valid.
     """
     counts = [part.stats.get("lost_count") for part in result.checkers.values()]
     known_counts = [count for count in counts if isinstance(count, int)]
@@ -210,9 +211,9 @@ def acknowledged_lost(result: Result) -> int | None:
 def evaluate_history(
     history: History, catalog: Catalog, budget: Budget, *, model: str, **model_options: Any
 ) -> Result:
-    """The verdict of a history by one model alone; see ``make_checker``."""
+    """Check a history against one model. See ``make_checker`` for the arguments."""
     checker = make_checker(catalog, model, model_options)
-    # A run ends with the comparison of replicas, which no model knows.
+    # A run ends with a replica comparison, which is not part of any model.
     if any(op.f == REPLICAS for op in itertools.islice(reversed(history), _LAST_EVENTS)):
         checker = Except(checker, REPLICAS)
     if any(op.ext is not None and undecodable(op) for op in history):
@@ -229,7 +230,7 @@ def evaluate_history(
 
 
 def _with_hint(result: Result, hint: str) -> Result:
-    """The result with a hint after its summary, and after the anomaly that the verdict shows."""
+    """Append a hint to the summary and to the first anomaly, which the verdict displays."""
     first = [
         msgspec.structs.replace(anomaly, explanation=f"{anomaly.explanation}; {hint}")
         for anomaly in result.anomalies[:1]
@@ -240,19 +241,20 @@ def _with_hint(result: Result, hint: str) -> Result:
 
 
 def make_checker(catalog: Catalog, model: str, model_options: Mapping[str, Any]) -> Checker:
-    """The checker that judges history files by a model.
+    """Create the checker that checks history files against a model.
 
-    ``model_options`` are the user's, and the ``applicable_options`` of the file's format.
+    ``model_options`` combines the user's options with the file format's ``applicable_options``.
 
     Raises:
-        UnknownName: no model of that name.
-        RequestError: an option that means nothing to this model.
+        UnknownName: the model does not exist.
+        RequestError: an option does not apply to the model.
     """
     parameters = _parameters(catalog, model)
     for option in model_options:
         if option not in parameters:
-            flag = option.replace("_", "-")
-            raise RequestError(f"--{flag} means nothing to --model {model}; leave it out")
+            raise RequestError(
+                f"{flag_of(option)} does not apply to --model {model}; remove it"
+            )
     checker: Checker = catalog.models[model](**model_options)
     return checker
 
@@ -260,10 +262,10 @@ def make_checker(catalog: Catalog, model: str, model_options: Mapping[str, Any])
 def applicable_options(
     catalog: Catalog, model: str, defaults: Mapping[str, Any]
 ) -> dict[str, Any]:
-    """The defaults of a file format that a model has an option for.
+    """Return those defaults of a file format that the model accepts as options.
 
     Raises:
-        UnknownName: no model of that name.
+        UnknownName: the model does not exist.
     """
     parameters = _parameters(catalog, model)
     return {name: value for name, value in defaults.items() if name in parameters}
@@ -276,16 +278,16 @@ def _parameters(catalog: Catalog, model: str) -> Mapping[str, inspect.Parameter]
 
 
 def _unless_vacuous(result: Result, history: History) -> Result:
-    """Unknown instead of valid where nothing could have been wrong."""
+    """Change valid to unknown if the history contains nothing that could have been wrong."""
     if result.verdict != VALID and result.reason != "vacuous":
         return result
     types = {op.type for op in history if op.process != NEMESIS and op.f != REPLICAS}
     if not types:
-        reason = "the history holds no operations"
+        reason = "the history contains no operations"
     elif "ok" not in types:
         reason = "no operation succeeded"
     elif result.stats.get("operations") == 0:
-        reason = "no operation that succeeded says anything about the model"
+        reason = "none of the successful operations is relevant to the model"
     else:
         return result
     return msgspec.structs.replace(result, verdict=UNKNOWN, reason="vacuous", summary=reason)
@@ -302,7 +304,7 @@ def _check_within(
 
 
 def over_budget(spent: BudgetExhausted) -> Result:
-    summary = f"undecided within the budget: allow more {spent}"
+    summary = f"the check exceeded its budget; allow more {spent}"
     return Result(verdict=UNKNOWN, summary=summary, reason="budget")
 
 
@@ -310,7 +312,7 @@ def over_budget(spent: BudgetExhausted) -> Result:
 
 _TICK_S: Final = 0.05
 _NEXT_GRACE_S: Final = 0.5
-"""Once one checker was stopped, the next one may run this long before it is stopped, too."""
+"""After one checker is interrupted, the next one may run this long before it is also interrupted."""
 
 _watched: list[_Watch] = []
 
@@ -323,7 +325,7 @@ class _Watch:
         self.import_depth = _import_depth(inspect.currentframe())
 
     def check(self) -> None:
-        """Raise BudgetExhausted if the budget has been spent for longer than the grace."""
+        """Raise BudgetExhausted if the budget ran out longer ago than the grace period."""
         resource = self.budget.why()
         if resource is None:
             self.spent_since_s = None
@@ -337,7 +339,7 @@ class _Watch:
 
 
 def _import_depth(frame: FrameType | None) -> int:
-    """How many frames of the stack belong to Python's import system."""
+    """Count the stack frames that belong to Python's import system."""
     depth = 0
     while frame is not None:
         depth += frame.f_code.co_filename.startswith("<frozen importlib._bootstrap")
@@ -352,20 +354,22 @@ def _tick(_number: int, frame: FrameType | None) -> None:
 
 @contextmanager
 def enforced(budget: Budget, grace_s: float = 0.0) -> Iterator[None]:
-    """Raise ``BudgetExhausted`` in the code within, once the budget has been spent for ``grace_s``.
+    """Raise ``BudgetExhausted`` inside the ``with`` block ``grace_s`` after the budget runs out.
 
-    A timer on CPU time interrupts the main thread.  In other threads, or if the host program uses that
-    timer, only code that checks its budget itself is limited.  An import is never interrupted, because
-    that would leave a library such as numpy half loaded for all later checks of the process.
+    A CPU timer interrupts the main thread. In other threads, or if the host program already uses
+    that timer, only code that checks the budget itself is limited. An import is never interrupted,
+    because that would leave a library such as numpy half loaded for all later checks in the
+    process.
 
-    The grace lets code that checks its budget itself return a better result.  Code that catches
-    ``BudgetExhausted`` may continue for a short while.
+    The grace period lets code that checks the budget itself return a better result. Code that
+    catches ``BudgetExhausted`` may continue briefly.
     """
     is_free = signal.getsignal(signal.SIGPROF) in (signal.SIG_DFL, _tick)
     if threading.current_thread() is not threading.main_thread() or not is_free:
         yield
         return
-    signal.signal(signal.SIGPROF, _tick)  # and stays: a late tick would end the process
+    # Never removed, because a late tick would kill the process
+    signal.signal(signal.SIGPROF, _tick)
     _watched.append(_Watch(budget, grace_s))
     try:
         try:

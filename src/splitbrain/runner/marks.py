@@ -1,11 +1,12 @@
-"""``splitbrain mark``: records a fault that the user causes in a running test.
+"""Implements ``splitbrain mark``, which records a fault that the user causes during a test.
 
-While the fault lasts, the run's directory has a file with its name and the time:
+While the fault is active, the run directory contains a file named after the fault and its start
+time:
 
     RUN/marks/failover.1766293200123456789
 
-The run looks for such files a few times a second, and records the fault in its history as an operation
-of the nemesis, so checkers and the report treat it like any other.
+The run polls for these files a few times a second, and records each fault in its history as a
+nemesis operation. Checkers and the report then treat it like any other fault.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ _POLL_S = 0.02
 
 
 def marks_of(run: Path) -> Mapping[str, str]:
-    """The marks that exist now, each with its fault."""
+    """Return the file name of each active mark, mapped to the name of its fault."""
     try:
         names = sorted(path.name for path in (run / "marks").iterdir())
     except FileNotFoundError:
@@ -34,18 +35,18 @@ def marks_of(run: Path) -> Mapping[str, str]:
 
 
 def begin(run: Path, fault: str) -> None:
-    """Mark the beginning of a fault; returns once it is in the run's history.
+    """Mark the start of a fault, and wait until it appears in the run's history.
 
     Raises:
-        RequestError: not a run, a run that is over or simulated, a malformed name, or a fault that is
-            marked already.
-        HostError: the run does not record the mark.
+        RequestError: the path is not a run, the run is finished or simulated, the name is invalid,
+            or the fault is already marked.
+        HostError: the run did not record the mark.
     """
     _check_markable(run, fault)
     history = run / "history.jsonl"
     size = history.stat().st_size if history.exists() else 0
     if fault in marks_of(run).values():
-        raise RequestError(f"{fault} is marked already; --over ends it")
+        raise RequestError(f"the fault {fault} is already marked as active; end it with --over")
     file = run / "marks" / f"{fault}.{time.time_ns()}"
     try:
         file.parent.mkdir(exist_ok=True)
@@ -56,7 +57,9 @@ def begin(run: Path, fault: str) -> None:
     while not _contains(history, f'"start-{fault}"', size):
         if time.monotonic() > until_s:
             file.unlink(missing_ok=True)
-            raise HostError(f"{run} does not record the mark: has the run been ended?")
+            raise HostError(
+                f"the run in {run} did not record the mark; check that it is still running"
+            )
         time.sleep(_POLL_S)
 
 
@@ -64,23 +67,25 @@ def end(run: Path, fault: str) -> None:
     """Mark the end of a fault.
 
     Raises:
-        RequestError: it is not marked.
+        RequestError: the fault is not marked as active.
     """
     names = [name for name, marked_fault in marks_of(run).items() if marked_fault == fault]
     if not names:
-        raise RequestError(f"{run}: no {fault} is marked that could be over")
+        raise RequestError(
+            f"{run}: cannot end the fault {fault}, because it is not marked as active"
+        )
     for name in names:
         (run / "marks" / name).unlink(missing_ok=True)
 
 
 def during(run: Path, fault: str, command: Sequence[str]) -> int:
-    """Run a command that causes the fault, marked while it runs; returns the command's exit code.
+    """Run a command, and mark the fault as active while it runs. Return the command's exit code.
 
-    If a signal ended the command, that is 128 plus the signal's number, as in a shell.
+    If a signal killed the command, the exit code is 128 plus the signal number, as in a shell.
 
     Raises:
-        RequestError: as ``begin``, or there is no such command.
-        HostError: as ``begin``.
+        RequestError: the command does not exist, or ``begin`` rejected the request.
+        HostError: the run did not record the mark.
     """
     begin(run, fault)
     try:
@@ -96,11 +101,19 @@ def _check_markable(run: Path, fault: str) -> None:
     if not is_run(run):
         raise RequestError(f"{run}: not a run directory (it has no spec.json)")
     if not _NAME.fullmatch(fault):
-        raise RequestError(f"{fault!r} is no name of a fault; write it like failover-to-b")
+        raise RequestError(
+            f"invalid fault name {fault!r}: use lowercase letters, digits and hyphens, as in "
+            "failover-to-b"
+        )
     if read_spec(run / "spec.json").substrate == "sim":
-        raise RequestError(f"{run} is simulated: give its faults by --faults")
+        raise RequestError(
+            f"cannot mark a fault in the simulated run {run}; schedule faults with --faults "
+            "instead"
+        )
     if (run / "result.json").exists():
-        raise RequestError(f"{run} is over; mark a fault while the test runs")
+        raise RequestError(
+            f"the run {run} has finished; faults can be marked only while a test is running"
+        )
 
 
 def _contains(history: Path, text: str, start: int) -> bool:

@@ -1,7 +1,7 @@
-"""Loads the plugin files of ``--load``, adapts their entries, and reports mistakes in them.
+"""Loads the plugin files passed to ``--load``, adapts their entries, and reports their errors.
 
-The author of such a file has to correct its errors, so they are reported as one line with file and line
-number, never as a traceback through splitbrain:
+An error in a plugin is reported as one line with the file and line number, which is more useful to
+its author than a traceback through splitbrain:
 
     my_store.py:12: NameError: name 'Workload' is not defined
 """
@@ -26,7 +26,7 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import PluginError, SplitbrainError
 
 NAME = re.compile(r"(?!latest$)[A-Za-z0-9][A-Za-z0-9._-]*")
-"""Valid names of plugins: they become directories of the store, next to its link ``latest``."""
+"""Valid plugin names. They become subdirectories of the results directory, next to ``latest``."""
 
 Factory = Callable[..., Any]
 
@@ -48,26 +48,29 @@ _FIRST_UNCHECKED = """
     tso-window-s txn-limit-s
 """
 FIRST: Final = frozenset((_FIRST_CHECKED + _FIRST_UNCHECKED).split())
-"""The options of the first release.
+"""The options that existed in the first release.
 
-If a plugin declares one of them, it replaces the description, and splitbrain still uses the value.
-A plugin may have taken any other name before splitbrain did, so only the plugin sees such an option.
-Those in ``_FIRST_CHECKED`` keep their allowed values if a plugin declares them by a description alone.
+If a plugin declares one of these, it replaces the description, and splitbrain still uses the value.
+Any other name may have been used by a plugin before splitbrain added it, so if a plugin declares
+it, only the plugin sees the value. The options in ``_FIRST_CHECKED`` keep their allowed values if a
+plugin declares them with only a description.
 """
 
 
 def load_module(path: Path) -> ModuleType:
-    """Run the file and return its module.
+    """Execute a plugin file and return its module.
 
     Raises:
-        PluginError: the file does not exist, or has an error; the message has the line.
+        PluginError: the file does not exist or contains an error. The message includes the line.
     """
     if not path.is_file():
-        raise PluginError(path, None, "no such file; --load takes a Python file")
+        raise PluginError(path, None, "no such file; --load expects a Python file")
     name = f"splitbrain_plugin_{path.stem}"
     spec = importlib.util.spec_from_file_location(name, path)
     if spec is None or spec.loader is None:
-        raise PluginError(path, None, "not a Python file; --load takes FILE.py")
+        raise PluginError(
+            path, None, "not a Python file; --load expects a file name that ends in .py"
+        )
     module = importlib.util.module_from_spec(spec)
     sys.modules[name] = module
     try:
@@ -84,7 +87,7 @@ def load_module(path: Path) -> ModuleType:
 
 
 def table_of(module: ModuleType, path: str, table: str) -> Mapping[str, Any]:
-    """A table of a plugin, such as ``WORKLOADS``; empty if it has none.
+    """Return a table of a plugin, such as ``WORKLOADS``, or an empty one if it is not defined.
 
     Raises:
         PluginError: the table or one of its entries is malformed.
@@ -98,27 +101,33 @@ def table_of(module: ModuleType, path: str, table: str) -> Mapping[str, Any]:
         raise error(f"{table} must be a mapping, not {type(entries).__name__}")
     for name, entry in entries.items():
         if not isinstance(name, str) or not NAME.fullmatch(name):
-            raise error(f"{table}: {name!r} is not a valid name (such as my-register)")
+            raise error(
+                f"invalid name {name!r} in {table}: use letters, digits, '.', '_' and '-', "
+                "as in my-register ('latest' is reserved)"
+            )
         if table != "OPTIONS" and not callable(entry):
             raise error(f"{table}[{name!r}] is not callable")
         if table == "NEMESES" and not isinstance(getattr(entry, "faults", None), frozenset):
-            raise error(f"NEMESES[{name!r}] has no frozenset faults")
+            raise error(
+                f"NEMESES[{name!r}] is not a fault; use a FaultInjector subclass or "
+                "splitbrain.fault(...)"
+            )
     return entries
 
 
 def error_line(path: object, error: BaseException) -> int | None:
-    """The innermost line of the file ``path`` in the error's traceback; None if it is not in there."""
+    """Return the innermost line of ``path`` in the error's traceback, or None if there is none."""
     frames = traceback.extract_tb(error.__traceback__)
     return next((f.lineno for f in reversed(frames) if _is_same_file(f.filename, path)), None)
 
 
 def _is_same_file(file: str, path: object) -> bool:
-    """Compare resolved paths, as tracebacks have absolute ones."""
+    """Compare resolved paths, because tracebacks contain absolute paths."""
     return os.path.realpath(file) == os.path.realpath(str(path))
 
 
 def definition_line(path: Path, name: str) -> int | None:
-    """The first line of the file that begins with ``name``."""
+    """Return the number of the first line in the file that starts with ``name``."""
     for line_number, line in enumerate(path.read_text(errors="replace").splitlines(), start=1):
         if line.startswith(name):
             return line_number
@@ -126,7 +135,7 @@ def definition_line(path: Path, name: str) -> int | None:
 
 
 def model_checker(path: str, name: str, make: Factory) -> Factory:
-    """The factory of a checker of history files for a plugin's model."""
+    """Return a factory of history-file checkers for a plugin's model."""
     from splitbrain.checkers.linearizable.checker import file_checker
     from splitbrain.checkers.linearizable.model_contract import with_contract
 
@@ -138,14 +147,14 @@ def model_checker(path: str, name: str, make: Factory) -> Factory:
             raise
         except Exception as error:
             line = error_line(path, error) or definition_line(Path(path), "MODELS")
-            problem = f"model {name!r} cannot be made: {type(error).__name__}: {error}"
+            problem = f"cannot create model {name!r}: {type(error).__name__}: {error}"
             raise PluginError(path, line, problem) from error
 
     return file_checker(make_model, make.__doc__)
 
 
 def as_option(name: str, declared: Option | str, known: Mapping[str, Option]) -> Option:
-    """An option of a plugin, which may be declared by its description alone."""
+    """Convert a plugin's option declaration, which may be just a description, to an ``Option``."""
     if isinstance(declared, Option):
         return declared
     if name in _FIRST_CHECKED.split():
@@ -163,9 +172,9 @@ def without_options(spec: TestSpec, hidden_options: frozenset[str]) -> TestSpec:
 
 
 class OptionFilter:
-    """Wraps a built-in system or substrate, or its factory, if plugins have replaced options.
+    """Wraps a built-in system, substrate or factory to hide the options that plugins override.
 
-    All its methods get specs without those options.
+    The options are removed from every spec that is passed to one of its methods.
     """
 
     def __init__(self, inner: Any, hidden_options: frozenset[str]) -> None:

@@ -1,14 +1,14 @@
-"""The worker pool: Python processes that call functions for this process, and exit with it.
+"""A pool of Python worker processes that run tasks for this process and exit when it does.
 
     with WorkerPool[str](jobs_here()) as pool:
         pool.submit("first", check_path, path)    # a module-level function; arguments are pickled
         for key, value in pool.results():         # the value is a WorkerExit if the process died
             ...
 
-Hunts, drills, experiments, ``check`` and ``--stop-on-anomaly`` use it.  It differs from
-``concurrent.futures`` in what they need: a worker that dies loses only its own task, a busy worker can
-be stopped, and a worker does not run the main program again.  Signals from the terminal do not reach
-the workers.
+Hunts, drills, experiments, ``check`` and ``--stop-on-anomaly`` use it. Unlike in
+``concurrent.futures``, a worker that dies loses only its own task, a busy worker can be stopped,
+and workers do not import the main program again. Signals from the terminal do not reach the
+workers.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ _BYTES_MAX = 1 << 30
 """A worker that uses more memory than this is replaced after its task."""
 _EXIT_TIMEOUT_S = 5.0
 _SIGNALS = (signal.SIGTERM, signal.SIGINT)
-"""The first and the second forwarded signal.  They differ because equal signals may be merged."""
+"""The first and second signal to forward. They differ because identical signals can be coalesced."""
 
 _BOOT = """\
 import importlib, json, sys
@@ -53,7 +53,7 @@ importlib.import_module(module).serve(connection)
 def _reduce_spec(spec: TestSpec) -> tuple[Callable[[], TestSpec], tuple[()]]:
     """Pickle a spec without its defaults, so that a worker writes the same spec.json as this process.
 
-    msgspec omits a value only if it is the default object itself, and not an unpickled copy of it.
+    msgspec omits a value only if it is the default object itself, not an unpickled copy of it.
     """
     values = {
         field.name: value
@@ -67,7 +67,7 @@ copyreg.pickle(TestSpec, _reduce_spec)
 
 
 class WorkerExit(msgspec.Struct, frozen=True):
-    """Replaces the value of a task whose process died; ``reason`` is such as ``signal SIGKILL``."""
+    """The result of a task whose process died. An example of ``reason`` is ``signal SIGKILL``."""
 
     reason: str
 
@@ -77,7 +77,7 @@ class _Status(msgspec.Struct, frozen=True):
 
 
 class _Worker:
-    """A child process, and this process's end of their connection."""
+    """A child process and the connection to it."""
 
     def __init__(self) -> None:
         self.status: Any = None
@@ -93,7 +93,7 @@ class _Worker:
             )
 
     def stop(self, timeout_s: float = _EXIT_TIMEOUT_S) -> int:
-        """Stop the process, even if it is busy; returns its exit code."""
+        """Stop the process, even if it is busy, and return its exit code."""
         self.connection.close()
         try:
             return self.process.wait(timeout_s)
@@ -103,9 +103,9 @@ class _Worker:
 
 
 class WorkerPool(Generic[Key]):
-    """Up to ``jobs`` processes, started on demand.  Each runs one task at a time.
+    """Up to ``jobs`` processes, started on demand. Each runs one task at a time.
 
-    A task is identified by a hashable key of the caller's choice.
+    The caller identifies each task by a hashable key.
     """
 
     def __init__(self, jobs: int) -> None:
@@ -115,7 +115,7 @@ class WorkerPool(Generic[Key]):
 
     @property
     def free(self) -> int:
-        """How many more tasks can be submitted now."""
+        """The number of additional tasks that can be submitted now."""
         return self.jobs - len(self._busy)
 
     @property
@@ -123,23 +123,24 @@ class WorkerPool(Generic[Key]):
         return frozenset(self._busy)
 
     def submit(self, key: Key, function: Callable[..., Any], *arguments: Any) -> None:
-        """Start ``function(*arguments)``; requires a ``free`` worker.
+        """Start ``function(*arguments)`` in a worker. ``free`` must be positive.
 
         Raises:
-            OSError: no process can be started.
+            OSError: the process could not be started.
         """
         request = pickle.dumps((function, arguments))
         while self._idle and self._idle[-1].process.poll() is not None:
             self._idle.pop().stop()
         worker = self._busy[key] = self._idle.pop() if self._idle else _Worker()
         worker.status = None
-        with contextlib.suppress(OSError):  # the process has died, which ``results`` reports
+        with contextlib.suppress(OSError):  # if the process has died, ``results`` reports it
             worker.connection.send_bytes(request)
 
     def results(self, timeout_s: float | None = None) -> list[tuple[Key, Any]]:
-        """The tasks that have ended, each with its function's value or a ``WorkerExit``.
+        """Return the key of each finished task, with its return value or a ``WorkerExit``.
 
-        Waits up to ``timeout_s`` (None: without limit) for a task to end or to report its status.
+        Waits up to ``timeout_s`` (indefinitely if None) for a task to finish or to report its
+        status.
         """
         ready = wait([worker.connection for worker in self._busy.values()], timeout_s)
         ended = []
@@ -165,13 +166,14 @@ class WorkerPool(Generic[Key]):
         return ended
 
     def status(self, key: Key) -> Any:
-        """The latest ``report_status`` of a running task that ``results`` has received, or None."""
+        """Return the last status that ``results`` received from a running task, or None."""
         return self._busy[key].status
 
     def forward_signals(self, count: int) -> None:
-        """Forward the user's signals, of which there were ``count``, to each running task once.
+        """Forward the user's first ``count`` signals to each running task, at most once each.
 
-        A task receives them once it has reported a status.  It must call ``worker_signals`` first.
+        A task receives signals only after it has reported a status. It must call ``worker_signals``
+        before that.
         """
         for worker in self._busy.values():
             while worker.status is not None and worker.signals_sent < min(count, len(_SIGNALS)):
@@ -179,12 +181,12 @@ class WorkerPool(Generic[Key]):
                 worker.signals_sent += 1
 
     def give_up(self, timeout_s: float = _EXIT_TIMEOUT_S) -> None:
-        """Stop the running tasks.  A process that has not exited after ``timeout_s`` is killed."""
+        """Stop the running tasks. A process that has not exited after ``timeout_s`` is killed."""
         while self._busy:
             self._busy.popitem()[1].stop(timeout_s)
 
     def close(self) -> None:
-        """Stop all processes.  A later task starts a new one."""
+        """Stop all processes. The pool starts new ones if more tasks are submitted."""
         self.give_up()
         while self._idle:
             self._idle.pop().stop()
@@ -209,7 +211,7 @@ _until_exit = contextlib.ExitStack()
 
 
 def serve(fd: int) -> None:
-    """The main function of a worker: run the tasks that arrive on the connection ``fd``."""
+    """Run the tasks that arrive on the connection ``fd``. This is a worker's main function."""
     global _parent
     _parent = Connection(fd)
     requests: SimpleQueue[bytes] = SimpleQueue()
@@ -219,7 +221,7 @@ def serve(fd: int) -> None:
             while True:
                 requests.put(_parent.recv_bytes())
         except (EOFError, OSError):
-            os._exit(0)  # even during a task, because the parent no longer needs its value
+            os._exit(0)  # even during a task, because the parent no longer needs the result
 
     threading.Thread(target=receive, daemon=True).start()
     while True:
@@ -232,28 +234,28 @@ def serve(fd: int) -> None:
 
 
 def report_status(value: Any) -> None:
-    """Send the state of the current task to the pool; see ``WorkerPool.status``."""
+    """Send the current task's status to the pool. See ``WorkerPool.status``."""
     _parent.send_bytes(pickle.dumps(_Status(value)))
 
 
 @cache
 def worker_signals() -> Signals:
-    """The handler of forwarded signals.  It stays installed, because one may arrive after its task."""
+    """Install the handler for forwarded signals. It stays, as a signal can arrive between tasks."""
     return _until_exit.enter_context(Signals(own_process=True).campaign())
 
 
 # --- the number of jobs -------------------------------------------------------------------------
 
 _RUN_BYTES = 400 << 20
-"""The memory of a process: a run of some 10,000 operations takes 80 MB, long histories take more."""
+"""Memory to reserve per process. A run of 10,000 operations needs about 80 MB; long runs need more."""
 _CGROUP = Path("/sys/fs/cgroup")
 
 
 def jobs_here(job_bytes: int = _RUN_BYTES) -> int:
-    """The number of cores of this process; fewer if memory or the container's CPU quota is small.
+    """Return how many jobs can run in parallel, given the cores, the CPU quota and free memory.
 
     Args:
-        job_bytes: memory of each; by default that of a simulated run.
+        job_bytes: the memory that each job needs. The default suits a simulated run.
     """
     cores = len(os.sched_getaffinity(0))
     quota = _cgroup_cores(_read_text(_CGROUP / "cpu.max"), cores)
@@ -261,7 +263,7 @@ def jobs_here(job_bytes: int = _RUN_BYTES) -> int:
 
 
 def _cgroup_cores(limit: str, cores: int) -> int:
-    """How many cores a container may use, by its cgroup's ``cpu.max``.
+    """Return the number of cores that a cgroup's ``cpu.max`` allows.
 
     >>> _cgroup_cores("250000 100000", 64), _cgroup_cores("max 100000", 64), _cgroup_cores("", 64)
     (2, 64, 64)
@@ -271,7 +273,7 @@ def _cgroup_cores(limit: str, cores: int) -> int:
 
 
 def _jobs_in_memory(job_bytes: int) -> int:
-    """How many such processes fit into the free memory."""
+    """Return how many jobs of this size fit in the available memory."""
     fields = dict(line.split(":") for line in _read_text(Path("/proc/meminfo")).splitlines())
     free_bytes = int(fields.get("MemAvailable", "1000000000 kB").split()[0]) << 10
     limit, used = _read_text(_CGROUP / "memory.max"), _read_text(_CGROUP / "memory.current")
@@ -281,7 +283,7 @@ def _jobs_in_memory(job_bytes: int) -> int:
 
 
 def _read_text(path: Path) -> str:
-    """The text of a file; empty if there is none, as outside of a container."""
+    """Return the text of a file, or "" if it cannot be read, as happens outside a container."""
     try:
         return path.read_text().strip()
     except OSError:

@@ -1,4 +1,4 @@
-"""Writes the offline HTML report of a run or of a checked history, and explains its first anomaly."""
+"""Writes the HTML report of a run or a checked history, and explains its first anomaly."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from splitbrain.runner.specify import rerun_command
 
 
 def cause_of(run: StoredRun, result: Result, parts: Parts) -> str:
-    """The system's own explanation of the first anomaly, with the leaders at that time; often empty."""
+    """Return the system's explanation of the first anomaly and the leaders at that time, or ""."""
     anomalies = findings(result)
     if not anomalies:
         return ""
@@ -49,11 +49,11 @@ def cause_of(run: StoredRun, result: Result, parts: Parts) -> str:
     later_leaders = "".join(
         f", then {term.node} from {clock(term.start_ns)}" for term in terms[1:]
     )
-    return f"{explanation}; {terms[0].node} led{later_leaders}"
+    return f"{explanation}; the leader was {terms[0].node}{later_leaders}"
 
 
 def rewrite_report(directory: Path, catalog: Catalog, output: Path | None = None) -> Path:
-    """Write the report of a stored run again, by default to its directory; returns its path."""
+    """Regenerate the report of a stored run, by default in its directory. Return the report's path."""
     if not is_run(directory):
         raise RequestError(f"{directory}: not a run directory (it has no spec.json)")
     run, path = read_run(directory), output or directory / "report.html"
@@ -62,7 +62,7 @@ def rewrite_report(directory: Path, catalog: Catalog, output: Path | None = None
 
 
 def write_run_report(run: StoredRun, result: Result, parts: Parts, path: Path) -> None:
-    """Write the report of a run; this never changes the verdict."""
+    """Write the report of a run. This never changes the verdict."""
     faults = faults_of(parts.spec, parts.system, parts.catalog.families)
     data = ReportData(
         result=result,
@@ -87,7 +87,7 @@ def write_run_report(run: StoredRun, result: Result, parts: Parts, path: Path) -
 
 
 def _log_lines(run: StoredRun, result: Result) -> Mapping[str, Sequence[LogLine]]:
-    """Log lines from around the first anomalies."""
+    """Return the nodes' log lines from around the time of the first anomalies."""
     indexes = {
         index for finding in findings(result)[:CARDS_MAX] for index in finding.anomaly.ops
     }
@@ -96,7 +96,7 @@ def _log_lines(run: StoredRun, result: Result) -> Mapping[str, Sequence[LogLine]
 
 
 def write_history_report(history: History, result: Result, source: Path, path: Path) -> None:
-    """Write the report of a history file that was checked by a model."""
+    """Write the report of a history file that was checked against a model."""
     facts = {"run": str(source), "version": splitbrain.__version__}
     _write(path, ReportData(result=result, history=history, facts=facts))
 
@@ -106,12 +106,13 @@ def _write(path: Path, data: ReportData) -> None:
         write_report(path, data)
     except OSError as error:
         raise HostError(
-            f"cannot write the report {path}: {error.strerror}; the verdict stands in result.json"
+            f"cannot write the report {path}: {error.strerror}; a run's verdict is still in "
+            "its result.json"
         ) from error
 
 
 def _ci_facts(run: StoredRun) -> Mapping[str, str]:
-    """The commit that was tested, its branch, and the CI job."""
+    """Return the tested commit, its branch, and the URL of the CI job."""
     if run.ci is None:
         return {}
     facts = {"commit": run.ci.commit, "branch": run.ci.branch, "CI job": run.ci.url}
@@ -126,7 +127,7 @@ def _facts(parts: Parts, faults: FaultSet, path: Path) -> Mapping[str, Any]:
     nemesis_kinds = {
         name: faults.nemeses[name].kinds for name in spec.nemesis if name in faults.nemeses
     }
-    # The system's own faults have no kind: every fault model includes them.
+    # System-specific faults have no kind, and are part of every fault model.
     outside_model = [
         name for name, kinds in nemesis_kinds.items() if kinds and not kinds & frozenset(model)
     ]

@@ -1,7 +1,7 @@
 """Runs a test that is described by the settings of ``splitbrain run``.
 
-The command, ``splitbrain.run`` and the pytest plugin each make a ``Request`` from their settings.  In
-Python, a workload, a system and faults may be objects, or functions that create them, instead of names.
+The command, ``splitbrain.run`` and the pytest plugin each create a ``Request`` from their settings.
+In Python, the workload, the system and faults can be objects or factory functions instead of names.
 """
 
 from __future__ import annotations
@@ -40,55 +40,68 @@ ARGUMENTS: Final[Mapping[str, Any]] = {
 _NOT_ONLY_TEXT: Final = frozenset({"workload", "system", "nemesis", "faults", "operations"})
 """Settings that accept objects or rows in Python."""
 
+_DEFAULT_DIRECTORY: Final = Path("store")
+
 
 def run(
     workload: Any,
     *,
-    store: str | os.PathLike[str] | None = "store",
+    results_dir: str | os.PathLike[str] | None = _DEFAULT_DIRECTORY,
+    store: str | os.PathLike[str] | None = _DEFAULT_DIRECTORY,
     progress: Callable[[Progress], None] | None = None,
     **settings: Any,
 ) -> RunResult:
-    """Run a test as ``splitbrain run`` does, and return its result, whatever the verdict is.
+    """Run a test as ``splitbrain run`` does, and return its result, regardless of the verdict.
 
-    >>> result = run("register", on="sim", nemesis="kill", time_limit=10, seed=1, store=None)
+    >>> result = run("register", on="sim", nemesis="kill", time_limit=10, seed=1, results_dir=None)
     >>> result.verdict
     'valid'
 
-    It prints nothing, and can be called from any thread that has no running event loop.  In the main
-    thread, SIGINT or SIGTERM ends a stored run early: faults are healed, the history is checked, and
-    the result is ``interrupted``.
+    This function prints nothing, and can be called from any thread that has no running event loop.
+    In the main thread, SIGINT or SIGTERM ends a stored run early. Its faults are then healed, its
+    history is checked, and the result is marked as ``interrupted``.
 
     Args:
         workload: the name of a workload, or a function that creates one from a ``TestSpec``.
-        store: the results directory.  None keeps the history of a simulation in memory, and writes
-            no files.
+        results_dir: the directory in which the run is stored, ``store`` by default. With None, a
+            simulation keeps its history in memory and writes no files.
+        store: an older name for ``results_dir``.
         progress: called with the state of the test about five times a second.
-        **settings: the options of ``splitbrain run`` with the same defaults, such as ``system``,
-            ``on``, ``nemesis``, ``time_limit``, ``seed``, ``bugs``, ``options`` and ``load``.  A system
-            and faults may be objects, and ``faults`` and ``operations`` may be lists of rows.
+        **settings: the options of ``splitbrain run``, with the same defaults. Examples are
+            ``system``, ``on``, ``nemesis``, ``time_limit``, ``seed``, ``bugs``, ``options`` and
+            ``load``. ``system`` and ``nemesis`` also accept objects, and ``faults`` and
+            ``operations`` also accept lists of rows.
 
     Raises:
-        RequestError: a setting is unknown or malformed; nothing was started.
+        RequestError: a setting is unknown or invalid. Nothing was started.
         CannotError: the test cannot run on this machine.
-        HarnessError: the harness or a plugin failed, or a second signal ended the run.
+        HarnessError: the harness or a plugin failed, or a second signal aborted the run.
     """
-    if not isinstance(store, str | os.PathLike | None):
-        raise RequestError(f"store={store!r}: expected the path of a directory, or None")
+    if store is not _DEFAULT_DIRECTORY:
+        if results_dir is not _DEFAULT_DIRECTORY:
+            raise RequestError(
+                "results_dir is set twice, because store is an older name for it; remove store"
+            )
+        results_dir = store
+    if not isinstance(results_dir, str | os.PathLike | None):
+        raise RequestError(
+            f"invalid value {results_dir!r} for results_dir: expected the path of a directory, or None"
+        )
     request = Request.from_python({**settings, "workload": workload}, DEFAULTS)
-    directory = None if store is None else Path(store)
+    directory = None if results_dir is None else Path(results_dir)
     return request.run(request.test(request.spec.seed), store=directory, progress=progress)
 
 
 def run_trial(
     given: Mapping[str, Any], *, store: Path, seed: int, beside: Path | None = None
 ) -> WatchedResult:
-    """Run a test for the pytest plugin.  Unlike ``run``, it draws no options for ``nemesis="all"``.
+    """Run a test for the pytest plugin. Unlike in ``run``, ``nemesis="all"`` randomizes no options.
 
     Args:
-        given: some of ``ARGUMENTS``.
-        seed: replaces the seed in ``given``.
-        beside: the directory in which the files of ``load``, ``faults`` and ``operations`` are looked
-            up first.
+        given: a subset of ``ARGUMENTS``.
+        seed: overrides the seed in ``given``.
+        beside: the directory that is searched first for the files in ``load``, ``faults`` and
+            ``operations``.
     """
     request = Request.from_python({**given, "seed": seed}, ARGUMENTS, beside=beside)
     result = request.run(resolve(request.spec, request.catalog), store=store)
@@ -96,16 +109,16 @@ def run_trial(
 
 
 class Request:
-    """A test as the user has described it; it can be run with several seeds.
+    """A test as the user described it, which can be run with different seeds.
 
     Args:
-        settings: by name, as in ``SETTINGS``; missing ones have their defaults.
-        dry_run: the tests are only printed, so their substrate need not be available.
-        catalog: has the caller's objects under the names in ``settings``.  By default the catalog
-            has the built-in names and those of the plugin files.
+        settings: values keyed as in ``SETTINGS``. Missing settings get their defaults.
+        dry_run: whether the test will only be printed, so that its substrate need not be available.
+        catalog: the catalog in which to look up names. Defaults to the built-in catalog plus the
+            plugin files.
 
     Attributes:
-        spec: with the given seed, or a random one.
+        spec: the test's spec, with the given seed or a random one.
 
     Raises:
         RequestError: a value is invalid, or a name is unknown.
@@ -132,7 +145,7 @@ class Request:
         *,
         beside: Path | None = None,
     ) -> Request:
-        """Validate keyword arguments; ``defaults`` has all those that are accepted."""
+        """Create a request from keyword arguments. Only the names in ``defaults`` are accepted."""
         _reject_running_loop()
         settings = _validated(given, defaults)
         settings["load"] = tuple(_resolve_path(path, beside) for path in settings["load"])
@@ -141,7 +154,8 @@ class Request:
                 settings[name] = _resolve_path(settings[name], beside)
             elif not isinstance(settings[name], Iterable | None):
                 raise RequestError(
-                    f"{name}={settings[name]!r}: expected a file or a list of rows"
+                    f"invalid value {settings[name]!r} for {name}: expected a file or a list "
+                    "of rows"
                 )
         catalog = catalogs.load(settings["load"], catalogs.builtin())
         catalog, has_objects = _with_objects(settings, catalog)
@@ -150,7 +164,7 @@ class Request:
         return request
 
     def test(self, seed: int) -> Test:
-        """The test for a seed, including the options that ``--nemesis all`` draws from it."""
+        """Return the test for a seed, including the options that ``--nemesis all`` randomizes."""
         spec = msgspec.structs.replace(self.spec, seed=seed)
         if "all" in faults_of(self._settings["nemesis"]):
             spec = with_draws(spec, self.catalog)
@@ -164,7 +178,7 @@ class Request:
         progress: Callable[[Progress], None] | None = None,
         signals: Signals | None = None,
     ) -> RunResult:
-        """Run one of its tests; see ``runner.run.run``."""
+        """Run a test that ``test`` returned. See ``runner.run.run``."""
         result = runs.run(
             test,
             self.catalog,
@@ -186,19 +200,19 @@ def _reject_running_loop() -> None:
     except RuntimeError:
         return
     raise RequestError(
-        "a test runs its own event loop; call it from a plain function, not async, or use "
-        "await asyncio.to_thread(...)"
+        "cannot run a test inside a running event loop; call it from a synchronous "
+        "function, or use await asyncio.to_thread(...)"
     )
 
 
 def _validated(given: Mapping[str, Any], defaults: Mapping[str, Any]) -> dict[str, Any]:
-    """All settings, in the types in which the command line passes them."""
+    """Return all settings, converted to the types that the command line would pass."""
     for name in given:
         if name not in defaults:
             raise UnknownName("argument", name, defaults)
     settings = {**defaults, **given}
     if settings["workload"] is None:
-        raise RequestError('no workload is named; say workload="register", for instance')
+        raise RequestError('no workload was specified; pass one, such as workload="register"')
     if isinstance(settings["options"], Mapping):
         settings["options"] = {
             name: ",".join(map(str, value)) if isinstance(value, list | tuple) else str(value)
@@ -216,12 +230,12 @@ def _validated(given: Mapping[str, Any], defaults: Mapping[str, Any]) -> dict[st
             try:
                 settings[name] = setting.convert(value)
             except ValueError as error:
-                raise RequestError(f"{name}={value!r}: {error}") from error
+                raise RequestError(f"invalid value {value!r} for {name}: {error}") from error
     return settings
 
 
 def _as_tuple(value: Any) -> tuple[Any, ...]:
-    """A single value or several, as a tuple.
+    """Convert a single value or a collection to a tuple.
 
     >>> _as_tuple("a.py"), _as_tuple(["a", "b"]), _as_tuple("")
     (('a.py',), ('a', 'b'), ())
@@ -232,7 +246,7 @@ def _as_tuple(value: Any) -> tuple[Any, ...]:
 
 
 def _resolve_path(path: str | Path, beside: Path | None) -> str:
-    """The file in the directory ``beside`` if it exists, else the path as it was given."""
+    """Return the path within ``beside`` if that file exists, and otherwise the path unchanged."""
     return str(beside / path if beside is not None and (beside / path).is_file() else path)
 
 
@@ -240,7 +254,10 @@ def _resolve_path(path: str | Path, beside: Path | None) -> str:
 
 
 def _with_objects(arguments: dict[str, Any], catalog: Catalog) -> tuple[Catalog, bool]:
-    """Replace objects in ``arguments`` by names; returns their catalog, and whether there were any."""
+    """Replace the objects in ``arguments`` with names, and add the objects to the catalog.
+
+    Returns the new catalog, and whether there were any objects.
+    """
     tables: dict[str, dict[str, Any]] = {"workloads": {}, "systems": {}, "families": {}}
     for kind, table in (("workload", "workloads"), ("system", "systems")):
         if not isinstance(arguments[kind], str):
@@ -252,7 +269,10 @@ def _with_objects(arguments: dict[str, Any], catalog: Catalog) -> tuple[Catalog,
         if not isinstance(fault, str):
             name = _object_name(fault, "fault")
             if not isinstance(getattr(fault, "faults", None), frozenset):
-                raise RequestError(f"nemesis={fault!r}: it has no frozenset ``faults``")
+                raise RequestError(
+                    f"invalid value {fault!r} for nemesis: expected a name, a FaultInjector "
+                    "subclass or splitbrain.fault(...)"
+                )
             tables["families"][name] = fault
             fault = name
         faults.append(fault)
@@ -266,7 +286,7 @@ def _with_objects(arguments: dict[str, Any], catalog: Catalog) -> tuple[Catalog,
 
 
 def _object_name(value: Any, kind: str) -> str:
-    """``own-`` and its name in Python, so that it never hides a name of splitbrain.
+    """Derive a name for an object. The prefix ``own-`` keeps it from shadowing a built-in name.
 
     >>> _object_name(_object_name, "workload"), _object_name(lambda spec: None, "workload")
     ('own-object-name', 'own-workload')
@@ -279,11 +299,14 @@ def _object_name(value: Any, kind: str) -> str:
 
 
 def _factory(value: Any, kind: str) -> Callable[..., Any]:
-    """A function that makes the workload or system; for an instance, one that returns it."""
+    """Return a factory for a workload or system, which may already be an instance."""
     is_instance = hasattr(value, "checkers") if kind == "workload" else hasattr(value, "start")
     if is_instance and not isinstance(value, type):
         return lambda *_spec: value
     if not callable(value):
-        raise RequestError(f"{kind}={value!r}: a name, an object, or what makes one is needed")
+        raise RequestError(
+            f"invalid value {value!r} for {kind}: expected a name, an object or a factory "
+            "function"
+        )
     factory: Callable[..., Any] = value
     return factory

@@ -1,4 +1,4 @@
-"""Turns a spec into a ``Test``, and rejects what is malformed or impossible before anything starts."""
+"""Turns a spec into a ``Test``, and rejects invalid or unsupported specs before anything starts."""
 
 from __future__ import annotations
 
@@ -37,41 +37,48 @@ from splitbrain.runner.faults import bundled_faults, fault_name, plugin_faults
 from splitbrain.substrates.sim.knobs import SimOptions, clocks_ahead_ms
 from splitbrain.systems.program import reject_missing_methods
 
-_NO_MOUNTS = "its disks cannot fail or lose anything; use --on local"
+_NO_MOUNTS = (
+    "this substrate cannot inject disk faults or power loss into this system; use --on local"
+)
 
 
 def resolve(spec: TestSpec, catalog: Catalog) -> Test:
-    """Make the objects of a test; refuse what is malformed or impossible before anything starts.
+    """Validate a spec and create the objects that its test needs.
 
     Raises:
         UnknownName: a workload, system, substrate, fault, bug or option is unknown.
-        RequestError: names that do not fit together.
-        Unsupported: a workload whose vocabulary the system does not offer, or a fault that the
-            substrate cannot inject, or that the testbed is too small for.
+        RequestError: some settings are invalid or incompatible.
+        Unsupported: the system does not support the workload's vocabulary, the substrate cannot
+            inject a fault, or the cluster is too small for a fault.
     """
     check_numbers(spec)
+    if (options := catalog.stored_options(spec.options)).keys() != spec.options.keys():
+        spec = msgspec.structs.replace(spec, options=options)
     _check_options(spec, catalog)
     _check_topology(spec)
     system = make_system(spec, catalog)
     faults = requirements.faults_of(spec, system, catalog.families)
     requirements.check_words(spec, faults)
-    if spec.workload in system.vocabularies:  # queues, where a system has its own
+    # A workload with its own vocabulary, such as a queue
+    if spec.workload in system.vocabularies:
         spec = msgspec.structs.replace(spec, vocabulary=spec.workload)
     consistency = ConsistencyOptions.given(catalog.spec_for_builtins(spec))
     spec = _with_level(spec, system, consistency)
     workload = make_workload(spec, catalog)
     spec = msgspec.structs.replace(spec, vocabulary=workload.vocabulary)
     if workload.vocabulary not in system.vocabularies:
-        alternatives = ", ".join(_workloads_for(spec, system, catalog)) or "one of your own"
+        alternatives = ", ".join(_workloads_for(spec, system, catalog)) or "a custom workload"
         raise Unsupported(
-            f"workload {spec.workload!r} needs the vocabulary {workload.vocabulary!r}, which "
-            f"{spec.system} does not offer; choose {alternatives}"
+            f"{spec.system} does not support the workload {spec.workload!r}, which needs "
+            f"{workload.vocabulary!r} operations; choose {alternatives}"
         )
     reject_missing_methods(system, workload)
     _reject_unused_options(spec, workload, consistency)
     for check in RunOptions.of(spec).check:
         if check != NO_CHECK and check not in system.checks:
-            raise Unsupported(f"--check {check}: {spec.system} has no way to tell")
+            raise Unsupported(
+                f"{spec.system} does not support --check {check}; remove the option"
+            )
     for bug in spec.bugs:
         if bug not in system.bugs:
             raise UnknownName("bug", bug, system.bugs)
@@ -80,7 +87,7 @@ def resolve(spec: TestSpec, catalog: Catalog) -> Test:
     wanted_kinds = _wanted_kinds(spec, faults)
     fault_model = fault_model_of(system, spec)
     available, reasons = abilities_of(spec, system, substrate, catalog)
-    _refuse_impossible(spec, faults, available, reasons)
+    _reject_unsupported(spec, faults, available, reasons)
     requirements.refuse_impossible_words(spec, available, reasons)
     client_nodes = tuple(system.client_nodes(spec))
     requirements.refuse_missing(spec, system, faults)
@@ -88,7 +95,8 @@ def resolve(spec: TestSpec, catalog: Catalog) -> Test:
     possible_kinds = wanted_kinds & available
     outside_model = frozenset(kind for kind in possible_kinds if kind not in fault_model)
     outside_model |= beyond_size(spec, possible_kinds, fault_model)
-    if not_installed is not None:  # raised last: mistakes in the test itself are more important
+    # Raised last, because errors in the test itself take priority
+    if not_installed is not None:
         raise not_installed
 
     return Test(
@@ -106,58 +114,61 @@ def resolve(spec: TestSpec, catalog: Catalog) -> Test:
 
 
 def _check_options(spec: TestSpec, catalog: Catalog) -> None:
-    """Refuse unknown options, values that are not allowed, and options that only sim supports."""
+    """Reject unknown options, invalid values, and simulation-only options on other substrates."""
     for name, value in spec.options.items():
         if name not in catalog.options:
-            raise UnknownName("option", name, catalog.options, loaded=spec.load)
-        catalog.options[name].check(name, value)
+            known = map(catalog.option_name, catalog.options)
+            raise UnknownName("option", name, known, loaded=spec.load)
+        catalog.options[name].check(catalog.option_name(name), value)
     spec = catalog.spec_for_builtins(spec)
     clocks_ahead_ms(spec)
     sim_only = sorted(SimOptions.declarations().keys() & spec.options.keys())
     if sim_only and spec.substrate != "sim":
         raise Unsupported(
-            f"option {sim_only[0]} on {spec.substrate}: only simulated links and clocks can be so "
-            "all the time; choose --on sim"
+            f"option {sim_only[0]} is not supported on {spec.substrate}, because it "
+            "configures simulated links or clocks; remove it or use --on sim"
         )
 
 
 def _check_topology(spec: TestSpec) -> None:
-    """Refuse topologies that are unknown, have too few nodes, or have no delays on this substrate.
+    """Reject a topology that is unknown, has too few nodes, or is not supported by the substrate.
 
     Raises:
         UnknownName: the topology is unknown.
-        RequestError: there are fewer nodes than sites, or a delay without sites.
-        Unsupported: the substrate's links have no constant delays: there a delay is a fault that heals.
+        RequestError: there are fewer nodes than sites, or a site delay is set without a topology.
+        Unsupported: the substrate supports link delays only as temporary faults.
     """
     if not spec.topology:
         if TestbedOptions.given(spec).site_delay_ms is not None:
-            raise RequestError("option site-delay-ms goes with --topology 3dc")
+            raise RequestError("option site-delay-ms requires --topology 3dc")
         return
     if spec.topology not in TOPOLOGIES:
         raise UnknownName("topology", spec.topology, TOPOLOGIES)
     if spec.substrate not in ("sim", "local"):
         raise Unsupported(
-            f"--topology {spec.topology} on {spec.substrate}: links have no delays there; "
-            "choose --on sim or --on local"
+            f"--topology {spec.topology} is not supported on {spec.substrate}, which cannot "
+            "add permanent link delays; use --on sim or --on local"
         )
     if len(spec.nodes) < len(TOPOLOGIES[spec.topology]):
         raise RequestError(
-            f"--topology {spec.topology} with {len(spec.nodes)} nodes: each site needs one; raise "
-            "--nodes"
+            f"--topology {spec.topology} needs at least one node per site, but the test has "
+            f"only {len(spec.nodes)}; raise --nodes to {len(TOPOLOGIES[spec.topology])} or "
+            "more"
         )
 
 
 def _with_level(spec: TestSpec, system: System, given: ConsistencyOptions) -> TestSpec:
-    """The spec with what the system says about its transactions, and the level to judge them by.
+    """Add the isolation level to check, and whether the system reports timestamps, to the spec.
 
     Raises:
-        RequestError: the system does not have that isolation level.
-        UnknownName: the level to judge by is unknown.
+        RequestError: the system does not offer the requested isolation level.
+        UnknownName: the level to check is unknown.
     """
     isolation = given.isolation
     if isolation is not None and isolation not in system.isolation:
         raise RequestError(
-            f"option isolation={isolation}: {spec.system} has {', '.join(system.isolation)}"
+            f"invalid value {isolation} for option isolation: {spec.system} supports "
+            f"{', '.join(system.isolation) or 'no isolation levels'}"
         )
     if given.level is not None:
         from splitbrain.checkers.isolation.levels import level_of
@@ -174,30 +185,36 @@ def _with_level(spec: TestSpec, system: System, given: ConsistencyOptions) -> Te
 def _reject_unused_options(
     spec: TestSpec, workload: Workload, given: ConsistencyOptions
 ) -> None:
-    """Raise RequestError if an option is meant for operations that the workload does not have."""
+    """Raise RequestError if an option applies to operations that the workload does not have."""
     if given.level is not None and workload.vocabulary != "txn":
-        raise RequestError(f"--level is for transactions, and {spec.workload} has none")
+        raise RequestError(
+            f"--level applies only to transactions, but the {spec.workload} workload has "
+            "none; remove --level"
+        )
     if given.read_from == "stale" and not workload.stale:
         raise RequestError(
-            f"option read-from=stale: {spec.workload} reads no older versions; snapshot-reads and "
-            "versioned do"
+            f"option read-from=stale does not apply to the {spec.workload} workload, which "
+            "never reads old versions; use snapshot-reads or versioned"
         )
 
 
 def _workloads_for(spec: TestSpec, system: System, catalog: Catalog) -> Iterator[str]:
-    """Names of workloads that the system can run."""
+    """Yield the names of the workloads that the system supports."""
     for name in catalog.workloads:
         bare_spec = TestSpec(workload=name, system=spec.system, load=spec.load)
         try:
             vocabulary = make_workload(bare_spec, catalog).vocabulary
-        except SplitbrainError:  # it needs options
+        except SplitbrainError:  # the workload requires options
             continue
         if {name, vocabulary} & system.vocabularies:
             yield name
 
 
 def _not_installed(system: System, spec: TestSpec) -> NotInstalled | None:
-    """Let the system validate the test; return the error if the system is not installed here."""
+    """Let the system validate the spec.
+
+    Return the error instead of raising it if it is NotInstalled.
+    """
     try:
         system.validate(spec)
     except NotInstalled as error:
@@ -216,28 +233,30 @@ def _wanted_kinds(spec: TestSpec, faults: FaultSet) -> frozenset[Fault]:
 
 
 def _scheduled(spec: TestSpec, faults: FaultSet) -> list[type[FaultInjector]]:
-    """The injector of each scheduled start or stop."""
+    """Return the injector of each scheduled start or stop."""
     names = map(fault_name, spec.schedule)
     return [faults.injectors[name] for name in names if name in faults.injectors]
 
 
-def _refuse_impossible(
+def _reject_unsupported(
     spec: TestSpec, faults: FaultSet, available: frozenset[Fault], reasons: Mapping[Fault, str]
 ) -> None:
-    """Refuse a topology without delays, impossible scheduled faults, and nemeses with no possible kind.
+    """Reject a topology, a scheduled fault or a nemesis that the substrate does not support.
 
-    Of other nemeses, the possible kinds run.
+    A nemesis with several fault kinds is accepted if at least one is supported, and injects only
+    those.
     """
     if spec.topology and Fault.DELAY not in available:
         raise Unsupported(
-            f"--topology {spec.topology} with {spec.system} on {spec.substrate}: the links "
-            "between its nodes cannot be delayed; leave it out"
+            f"--topology {spec.topology} is not supported for {spec.system} on "
+            f"{spec.substrate}, because the links between its nodes cannot be delayed; "
+            "remove --topology"
         )
     for name in spec.nemesis:
         kinds = faults.nemeses[name].kinds
         if kinds and not kinds & available:
             reason = reasons[min(kinds)]
-            raise Unsupported(f"fault {name!r} is not possible on {spec.substrate}: {reason}")
+            raise Unsupported(f"fault {name!r} is not supported on {spec.substrate}: {reason}")
     for fault in spec.schedule:
         injector = faults.injectors.get(fault_name(fault))
         if injector is None and fault.f != "heal-all":
@@ -245,7 +264,9 @@ def _refuse_impossible(
             raise UnknownName("scheduled fault", fault.f, start_names, loaded=spec.load)
         if injector and injector.kind and injector.kind not in available:
             reason = reasons[injector.kind]
-            raise Unsupported(f"scheduled fault {fault.f!r} on {spec.substrate}: {reason}")
+            raise Unsupported(
+                f"scheduled fault {fault.f!r} is not supported on {spec.substrate}: {reason}"
+            )
 
 
 def abilities(
@@ -254,25 +275,25 @@ def abilities(
     excluded: Mapping[Fault, str],
     model: Collection[Fault] = DATA_FAULTS,
 ) -> tuple[frozenset[Fault], Mapping[Fault, str]]:
-    """The kinds of faults that a test can have on a substrate, and for each other kind the reason.
+    """Return the fault kinds that a substrate supports, and a reason for each unsupported kind.
 
-    Every refusal of a fault uses these reasons, and so does ``doctor``.
+    Both error messages and ``doctor`` use these reasons.
 
     Args:
-        catalog: a kind that none of its nemeses has is never possible.
-        excluded: kinds that the test itself excludes, with the reasons.
-        model: the system's fault model.  Kinds in it that damage data need partitions, as the damaged
-            node is isolated.
+        catalog: provides the nemeses. A kind that no nemesis injects is unsupported.
+        excluded: the kinds that the test itself rules out, with the reasons.
+        model: the system's fault model. Its data-damaging kinds also require partitions, because
+            the damaged node is isolated.
     """
     nemeses = (*bundled_faults("").nemeses.values(), *plugin_faults(catalog.families).values())
-    # ONE_WAY is a shape of partitions, not a kind of any nemesis.
+    # ONE_WAY is a partition shape, so no nemesis lists it as a kind.
     known_kinds = frozenset({Fault.ONE_WAY}).union(*(each.kinds for each in nemeses))
     available = (substrate.supports & known_kinds) - excluded.keys()
-    reasons = dict.fromkeys(Fault, "this version has no fault of that kind")
-    reasons |= dict.fromkeys(known_kinds, "it cannot be injected there")
+    reasons = dict.fromkeys(Fault, "this version of splitbrain has no fault of this kind")
+    reasons |= dict.fromkeys(known_kinds, "this substrate cannot inject it")
     reasons |= {
-        Fault.ONE_WAY: "choose a shape that cuts both ways",
-        Fault.STALE: "only simulation can keep single messages for seconds; use --on sim",
+        Fault.ONE_WAY: "one-way partitions are not available; choose a symmetric partition shape",
+        Fault.STALE: "only the simulator can hold back individual messages for seconds; use --on sim",
     }
     reasons |= {**substrate.missing, **excluded}
     if Fault.PARTITION not in available:
@@ -287,7 +308,7 @@ def abilities(
 def abilities_of(
     spec: TestSpec, system: System, substrate: Substrate, catalog: Catalog
 ) -> tuple[frozenset[Fault], Mapping[Fault, str]]:
-    """The ``abilities`` of one test, without the faults that its system and its settings exclude."""
+    """Return the ``abilities`` of a test, minus the faults that its system or settings rule out."""
     excluded = {**substrate.impossible(spec), **system.impossible(spec)}
     if system.needs_mounts:
         why_no_mounts = getattr(substrate, "why_no_mounts", lambda _: _NO_MOUNTS)
@@ -303,13 +324,13 @@ def inside_model(
     *,
     system: System | None = None,
 ) -> tuple[str, ...]:
-    """The meaning of ``--nemesis all``: every package that is possible here and in the fault model.
+    """Expand ``--nemesis all`` to every supported nemesis that is within the system's fault model.
 
-    A single node has no links to other nodes, so faults of links are left out.
+    Link faults are omitted for a single node, which has no links to other nodes.
 
     Args:
-        packages: packages and their kinds of faults; those of ``all`` if it is None.
-        system: the spec's system, if it exists already.
+        packages: the candidate nemeses with their fault kinds. Defaults to those in ``all``.
+        system: the spec's system, if it has already been created.
     """
     system = system or make_system(spec, catalog)
     available, _ = abilities_of(spec, system, make_substrate(spec, catalog), catalog)

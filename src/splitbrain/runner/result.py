@@ -1,4 +1,4 @@
-"""``RunResult``: the result of a run, whichever command or function started it."""
+"""``RunResult``, which every way of running a test returns."""
 
 from __future__ import annotations
 
@@ -17,28 +17,28 @@ from splitbrain.runner.evaluation import EXIT_CODES
 
 
 class RunResult(msgspec.Struct, frozen=True, kw_only=True, dict=True):
-    """A finished run: its verdict, the evidence, and how to repeat it.
+    """A finished run, with its verdict, the evidence, and the command that repeats it.
 
-    The result of a stored run is small.  ``history``, ``faults`` and ``events`` are read from its
-    directory on first use.
+    ``str()`` returns the full verdict. For a stored run, ``history``, ``faults`` and ``events`` are
+    read from the run directory on first use, so the object itself is small.
 
     Attributes:
-        spec: the test as data, including its seed.
-        directory: the run directory; None if the run was kept in memory.
-        result: the combined result of the checkers, including the result of each.
+        spec: the test's settings, including its seed.
+        directory: the run directory, or None if the run was kept in memory.
+        result: the combined result of the checkers, which includes each checker's own result.
         sentence: the first line of the verdict.
-        details: the remaining lines of the verdict: the evidence and the totals.
+        details: the remaining lines of the verdict, which give the evidence and the totals.
         operations: the number of client operations that were invoked.
         seconds: the duration of the run on the substrate's clock.
-        again: the command line that repeats the run; empty if no command line can describe it.
-        cause: the system's own explanation of the first anomaly; usually empty.
+        again: an older name for ``repeat_command``.
+        cause: the system's own explanation of the first anomaly. Usually empty.
         server: the name and version of the tested servers.
         interrupted: whether a signal ended the run early.
-        overlap: the share of the main phase in which two or more faults were active.
-        exceptions: uncaught exceptions of clients, faults and background tasks.  They do not affect
+        overlap: the fraction of the main phase during which two or more faults were active.
+        exceptions: uncaught exceptions in clients, faults and background tasks. They do not affect
             the verdict.
-        places: how often a simulated run reached each coverage point.
-        digest: the SHA-256 of history.jsonl.  Simulations of the same spec have the same digest.
+        places: an older name for ``coverage``.
+        digest: the SHA-256 of history.jsonl. Simulations of the same spec have the same digest.
         in_memory: the recording of a run that has no directory.
     """
 
@@ -66,7 +66,7 @@ class RunResult(msgspec.Struct, frozen=True, kw_only=True, dict=True):
 
     @property
     def valid(self) -> bool:
-        """Whether the system kept its guarantees, in a run that tested them."""
+        """Whether the run tested the system's guarantees and found no violation."""
         return self.verdict == VALID
 
     @property
@@ -76,12 +76,12 @@ class RunResult(msgspec.Struct, frozen=True, kw_only=True, dict=True):
 
     @property
     def unknown(self) -> bool:
-        """Whether the run is undecided; see ``reason``."""
+        """Whether the run was inconclusive. See ``reason``."""
         return self.verdict == UNKNOWN
 
     @property
     def reason(self) -> str | None:
-        """Why the verdict is unknown, as a fixed word such as ``vacuous``."""
+        """The reason for an unknown verdict, as a fixed identifier such as ``vacuous``."""
         return self.result.reason
 
     @property
@@ -100,7 +100,7 @@ class RunResult(msgspec.Struct, frozen=True, kw_only=True, dict=True):
 
     @property
     def kinds_in_order(self) -> tuple[str, ...]:
-        """Each kind of anomaly once, in the order in which the checkers reported them."""
+        """The distinct kinds of anomalies, in the order in which the checkers reported them."""
         return tuple(dict.fromkeys(anomaly.kind for anomaly in self.anomalies))
 
     @property
@@ -108,8 +108,18 @@ class RunResult(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         return self.spec.seed
 
     @property
+    def repeat_command(self) -> str:
+        """The command that repeats the run, or "" if the test cannot be expressed as a command."""
+        return self.again
+
+    @property
+    def coverage(self) -> Mapping[str, int]:
+        """The number of times that a simulated run reached each coverage point."""
+        return self.places
+
+    @property
     def report(self) -> Path | None:
-        """The HTML report; None if the run was kept in memory."""
+        """The path of the HTML report, or None if the run was kept in memory."""
         return None if self.directory is None else self.directory / "report.html"
 
     @property
@@ -118,16 +128,16 @@ class RunResult(msgspec.Struct, frozen=True, kw_only=True, dict=True):
 
     @property
     def faults(self) -> tuple[ScheduledFault, ...]:
-        """The faults as they were injected, as a schedule that repeats them."""
+        """The injected faults, as a schedule that can be replayed."""
         return self._recording.faults
 
     @property
     def events(self) -> tuple[Mapping[str, Any], ...]:
-        """The events that nodes reported about themselves."""
+        """The internal events that the nodes reported."""
         return self._recording.events
 
     def portable(self) -> RunResult:
-        """A small copy for another process, without a history in memory or objects of plugins."""
+        """Return a small copy for another process, without the in-memory history or plugin objects."""
         result = msgspec.json.decode(msgspec.json.encode(self.result), type=Result)
         return msgspec.structs.replace(self, result=result, in_memory=None)
 
@@ -136,7 +146,9 @@ class RunResult(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         if self.in_memory is not None:
             return self.in_memory
         if self.directory is None:
-            raise LookupError("the history of this run was not kept")
+            raise LookupError(
+                "the history of this run is not available, because it was not stored"
+            )
         return read_run(self.directory)
 
     def __str__(self) -> str:
@@ -147,7 +159,7 @@ class RunResult(msgspec.Struct, frozen=True, kw_only=True, dict=True):
 
 
 class WatchedResult(RunResult, frozen=True, eq=False):
-    """What the pytest plugin passes to a test: it records whether the test has read the verdict."""
+    """The result that the pytest plugin passes to a test. It records whether the verdict was read."""
 
     def __getattribute__(self, name: str) -> Any:
         if name == "result":
@@ -161,10 +173,10 @@ class WatchedResult(RunResult, frozen=True, eq=False):
 
     @cached_property
     def finished(self) -> RunResult:
-        """The same result; reading it does not set ``looked``."""
+        """A plain copy of this result, which can be read without setting ``looked``."""
         return RunResult(**msgspec.structs.asdict(self))
 
     @property
     def command(self) -> str | None:
-        """The command line that repeats the run; None if objects were given instead of names."""
-        return self.again or None
+        """The command that repeats the run, or None if the test used objects instead of names."""
+        return self.repeat_command or None

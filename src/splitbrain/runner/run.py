@@ -1,9 +1,9 @@
-"""``run``: the one way to run a test, from its spec to its verdict and its report.
+"""Runs one test, from its spec to its verdict and report.
 
-Every command, the pytest plugin and ``splitbrain.run`` call it.  With a results directory, the history
-is written to disk while the test runs, so it can be checked however the run ends.  Without one, a
-simulation leaves no files and no report, which lets one process make thousands of runs.  The history
-and the verdict are the same either way.
+Every command, the pytest plugin and ``splitbrain.run`` call ``run``. With a results directory, the
+history is written to disk during the test, so it can be checked no matter how the run ends. Without
+one, a simulation writes no files and no report, which lets one process perform thousands of runs.
+The history and the verdict are the same in both cases.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ from splitbrain.results.runs import (
     write_result,
 )
 from splitbrain.results.stored_result import complete_result, with_tried_faults
-from splitbrain.results.verdict_text import verdict_sentence
+from splitbrain.results.verdict_text import verdict_text
 from splitbrain.runner.catalog import Catalog, Parts
 from splitbrain.runner.evaluation import evaluate_run
 from splitbrain.runner.marks import marks_of
@@ -62,17 +62,18 @@ from splitbrain.runner.triggers import try_faults
 
 
 class Abandoned(HarnessError):
-    """The user gave up the run, by a second signal or by a signal while it was being checked."""
+    """The user aborted the run with a second signal, or with a signal during the check."""
 
 
 class BrokenRun(msgspec.Struct, frozen=True, kw_only=True):
-    """The error of a run as plain data, for drills and hunts, which continue after it.
+    """A run's error as plain data, for drills and hunts, which continue after an error.
 
     Attributes:
-        error: the name of the exception's class.
-        directory: of the run, if it has one.
-        interrupted: the user gave up the run.
-        depends_on_seed: the error was caused by neither the user, the request nor the machine.
+        error: the name of the exception class.
+        directory: the run directory, if there is one.
+        interrupted: whether the user aborted the run.
+        depends_on_seed: whether another seed might avoid the error. False if the user, the request
+            or the machine caused it.
     """
 
     error: str
@@ -110,21 +111,23 @@ def run(
     """Run one test and check its history.
 
     Args:
-        test: a spec, or a test that has been resolved from one and has not run yet.
-        store: the results directory.  None keeps the history of a simulation in memory.
+        test: a spec, or a resolved test that has not run yet.
+        store: the results directory. With None, a simulation keeps its history in memory.
         progress: called about five times a second.
-        signals: handles SIGINT and SIGTERM during a stored run; by default a new ``Signals``.  A run
-            in memory has nothing to heal or to keep, so it leaves signals to its caller.
+        signals: handles SIGINT and SIGTERM during a stored run. Defaults to a new ``Signals``. An
+            in-memory run has nothing to heal or save, so it leaves signals to its caller.
         on_directory: called with the new run directory before anything is started.
-        find_triggers: repeat an invalid simulation without each of its faults; see ``triggers``.  The
-            workload and the system are created again for each repetition.
-        stop_on_anomaly: end the run as soon as its history so far contains a violation.
+        find_triggers: repeat an invalid simulation without each of its faults; see ``triggers``.
+            The workload and the system are created again for each repetition.
+        stop_on_anomaly: stop the run as soon as its history contains a violation.
 
     Raises:
-        RequestError: the spec is malformed, or does not allow ``stop_on_anomaly``; nothing was started.
-        CannotError: the test cannot run here.  A note on the error names the run directory.
-        HarnessError: the harness or a plugin failed.  A note on the error names the run directory.
-        Abandoned: the user gave up the run; all changes to the machine have been undone.
+        RequestError: the spec is invalid, or does not support ``stop_on_anomaly``. Nothing was
+            started.
+        CannotError: the test cannot run on this machine. A note on the error names the run
+            directory.
+        HarnessError: the harness or a plugin failed. A note on the error names the run directory.
+        Abandoned: the user aborted the run. All changes to the machine have been undone.
     """
     if isinstance(test, TestSpec):
         test = resolve(test, catalog)
@@ -134,11 +137,14 @@ def run(
     if store is None:
         if test.spec.substrate != "sim":
             raise Unsupported(
-                f"a test on {test.spec.substrate} needs a results directory for its logs and its "
-                "journal; only a simulation can run with store=None"
+                f"a test on {test.spec.substrate} needs a results directory for its logs and "
+                "journal; only simulations can run with results_dir=None"
             )
         if stop_on_anomaly:
-            raise RequestError("stop_on_anomaly reads the stored history, so it needs a store")
+            raise RequestError(
+                "stop_on_anomaly reads the stored history, so it cannot be used with "
+                "results_dir=None"
+            )
         return execution.check(execution.record_in_memory(), find_triggers=find_triggers)
     directory = create_run(store, test.spec, ci=ci_job(os.environ))
     if on_directory is not None:
@@ -151,15 +157,15 @@ def run(
             return execution.check(recording, find_triggers=find_triggers)
     except KeyboardInterrupt as error:
         raise Abandoned(
-            f"interrupted; splitbrain check {directory} judges what was recorded"
+            f"interrupted; to check the partial history, run splitbrain check {directory}"
         ) from error
     except (BadOperation, CannotError, HarnessError) as error:
-        error.add_note(f"the history so far is kept in {directory}")
+        error.add_note(f"the partial history was saved in {directory}")
         raise
 
 
 class _Execution:
-    """The two steps of one run: record a history, and check it."""
+    """The two steps of a run: recording a history, and checking it."""
 
     def __init__(
         self, test: Test, catalog: Catalog, progress: Callable[[Progress], None] | None
@@ -215,7 +221,8 @@ class _Execution:
         read_marks = None
         with ExitStack() as stack:
             if directory is not None:
-                # Runs in two results directories may have the same name, but labels must differ.
+                # Runs in different results directories can have the same name, but labels must be
+                # unique.
                 name = f"{directory.parent.name}-{directory.name}"
                 label = f"splitbrain-{name}-{secrets.token_hex(4)}"
                 if test.spec.substrate != "sim":
@@ -240,12 +247,14 @@ class _Execution:
                 with signals.hold():
                     end = test.substrate.run(partial(signals.run, main))
             except asyncio.CancelledError as error:
-                raise Abandoned("ended by a second signal; faults were healed") from error
+                raise Abandoned(
+                    "the run was aborted by a second signal; all faults were healed"
+                ) from error
         self._seconds, self._places = end.time_s, info.visits.counts
         self._interrupted = end.interrupted and not (stopper and stopper.stopped)
 
     def check(self, recording: StoredRun, *, find_triggers: bool) -> RunResult:
-        """Check the history.  A stored run also gets its result.json and its report."""
+        """Check the history. For a stored run, also write result.json and the report."""
         spec, history, test = recording.spec, recording.history, self._test
         parts = Parts(
             spec=spec, workload=test.workload, system=test.system, catalog=self._catalog
@@ -267,7 +276,7 @@ class _Execution:
             write_result(self._directory, with_overview(result, recording))
 
     def _with_triggers(self, result: Result, recording: StoredRun) -> Result:
-        """Add the faults that the anomaly depends on.  A signal ends only the search for them."""
+        """Add the faults that the anomaly depends on. A signal cancels only this search."""
         options = RunOptions.of(self._catalog.spec_for_builtins(recording.spec))
         try:
             tried_faults = try_faults(
@@ -290,11 +299,13 @@ class _Execution:
         is_complete = {"main", "heal"} <= marks.keys()
         # The command line reads scheduled faults and operations from the run directory.
         has_command = directory or not (spec.schedule or spec.left_out or spec.operations)
+        text = verdict_text(result, history, spec, recording.faults)
         return RunResult(
             spec=spec,
             directory=directory,
             result=result,
-            sentence=verdict_sentence(result, history, spec, recording.faults),
+            sentence=text.sentence,
+            details=text.details,
             operations=recording.operations,
             seconds=self._seconds,
             again=rerun_command(spec, parts.system, recording.path) if has_command else "",
@@ -319,7 +330,7 @@ def _follows_interrupt(error: BaseException | None) -> bool:
 
 @contextmanager
 def _journal(directory: Path, label: str) -> Iterator[Journal]:
-    """The journal of a run on real nodes.  Changes that the run has not undone are undone on exit."""
+    """Open the journal of a run on real nodes. On exit, undo any changes that the run left behind."""
     from splitbrain.substrates.heal import heal
     from splitbrain.substrates.journal import FileJournal
 

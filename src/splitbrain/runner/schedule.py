@@ -1,18 +1,18 @@
-"""Schedules of faults at fixed times: from a file, from a run, or shipped with a system.
+"""Fault schedules, which come from a file, from an earlier run, or bundled with a system.
 
 A file has one fault per line, like a run's ``faults.jsonl``:
 
     {"time_ns":3000000000,"f":"start-partition","parameters":{"shape":"isolate-leader"},"id":"p1"}
     {"time_ns":6000000000,"f":"stop-partition","id":"p1"}
 
-A run's ``spec.json`` can be given instead: it contains the schedule with which the run began.
+A run's ``spec.json`` is also accepted, and provides the schedule that the run started with.
 
-A schedule that was recorded on one substrate may be replayed on another one, which lacks some
-faults, or with other nodes.  A malformed fault is reported with its line (exit 2).  Faults that are
-well-formed but not possible here are reported all at once, with what would make them possible (exit
-4); with ``--skip-unsupported`` they are left out together with their stops.
+A schedule may be replayed with different nodes, or on a substrate that supports fewer faults than
+the one it was recorded on. A malformed fault is reported with its line (exit 2). Well-formed but
+unsupported faults are all reported together, each with a remedy (exit 4). With
+``--skip-unsupported``, they and their stops are skipped instead.
 
-    loss at line 2 on ``local``         ->  Unsupported, or left out
+    loss at line 2 on ``local``         ->  Unsupported, or skipped
     ["n1", "n9"] at line 3, five nodes  ->  MalformedFile
 """
 
@@ -50,10 +50,10 @@ from splitbrain.runner.resolve import abilities_of
 
 
 class Entry(msgspec.Struct, frozen=True, kw_only=True):
-    """One fault of a schedule.
+    """One fault in a schedule.
 
     Attributes:
-        position: its line in a file, else its number from 1.
+        position: the fault's line in a file, or otherwise its number, starting at 1.
     """
 
     fault: ScheduledFault
@@ -61,13 +61,13 @@ class Entry(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Schedule(msgspec.Struct, frozen=True, kw_only=True):
-    """A schedule as it was written.
+    """A schedule before it is validated against a test.
 
     Attributes:
-        name: the path of its file, or ``schedule NAME`` of a shipped one.
-        has_lines: whether the positions of its entries are lines of a file.
-        entries: in the order of their times.
-        left_out: faults that an earlier run of the same schedule left out.
+        name: the path of the file, or ``schedule NAME`` for a bundled schedule.
+        has_lines: whether the entries' positions are line numbers.
+        entries: the faults in time order.
+        left_out: the faults that an earlier run of this schedule skipped.
     """
 
     name: str
@@ -80,7 +80,7 @@ class Schedule(msgspec.Struct, frozen=True, kw_only=True):
         return tuple(entry.fault for entry in self.entries)
 
     def malformed(self, position: int, problem: str) -> MalformedFile:
-        """The error that names the entry at ``position``."""
+        """Return an error that points to the entry at ``position``."""
         if self.has_lines:
             return MalformedFile(self.name, position, problem)
         return MalformedFile(self.name, None, f"fault {position}: {problem}")
@@ -90,13 +90,13 @@ _DRILLS = Path(splitbrain.__file__).with_name("drills")
 
 
 def find_schedule(name: str | Sequence[Any], system: System) -> Schedule:
-    """The schedule of that name: a file, a file among the shipped drills, or one of the system.
+    """Find a schedule in a file, among the bundled drill files, or among the system's schedules.
 
-    ``name`` may also be rows in Python, see ``schedule_of_rows``.
+    ``name`` can also be a list of rows; see ``schedule_of_rows``.
 
     Raises:
-        MalformedFile: a line is no scheduled fault.
-        RequestError: neither a file nor a shipped schedule.
+        MalformedFile: a line is not a scheduled fault.
+        RequestError: there is no such file or bundled schedule.
     """
     if not isinstance(name, str):
         return schedule_of_rows(name)
@@ -114,25 +114,28 @@ def find_schedule(name: str | Sequence[Any], system: System) -> Schedule:
         shipped_names = sorted({bug.schedule for bug in system.bugs.values() if bug.schedule})
         similar_names = difflib.get_close_matches(name, shipped_names, n=2) or shipped_names
         raise RequestError(
-            f"--faults {name!r}: no such file, and {system.name} ships no schedule of that name; "
-            f"it ships {', '.join(similar_names) or 'none'}"
+            f"invalid value {name!r} for --faults: there is no such file, and {system.name} "
+            "has no bundled schedule with that name (bundled schedules: "
+            f"{', '.join(similar_names) or 'none'})"
         ) from error
 
 
 def schedule_of_rows(rows: Sequence[Any]) -> Schedule:
-    """The schedule of a test in Python.
+    """Build a schedule from rows written in Python.
 
-    A row is a fault: from, to (in seconds; None: until the end, or for a fault without a stop), fault,
-    and then nodes, parameters, or both:
+    Each row describes one fault. It has a start time, an end time and the fault's name, optionally
+    followed by nodes and parameters. Times are in seconds. The end time is None for a fault that
+    lasts until the end of the test or has no stop.
 
     >>> rows = [(2, 4.5, "kill", "n1"), (3, None, "partition", {"shape": "isolate-leader"})]
     >>> [(each.time_ns // 10**8, each.f, each.id) for each in schedule_of_rows(rows).faults]
-    [(20, 'start-kill', 'kill-1'), (30, 'start-partition', 'partition-2'), (45, 'stop-kill', 'kill-1')]
+    [(20, 'start-kill', 'kill-1'), (30, 'start-partition', 'partition-2'), (45, 'stop-kill',
+    'kill-1')]
 
-    A row may also be a mapping with the fields of a line of a schedule's file.
+    A row can also be a mapping with the same fields as a line in a schedule file.
 
     Raises:
-        RequestError: a row that is neither.
+        RequestError: a row has neither form.
     """
     faults: list[ScheduledFault] = []
     for row_number, row in enumerate(rows, start=1):
@@ -140,8 +143,8 @@ def schedule_of_rows(rows: Sequence[Any]) -> Schedule:
             faults += _faults_of_row(row, row_number)
         except (TypeError, ValueError, msgspec.ValidationError) as error:
             raise RequestError(
-                f"fault {row_number}: {row!r} is no fault, whose columns are from, to, fault, nodes, "
-                f"parameters: {error}"
+                f"fault {row_number}: invalid row {row!r}: expected (start, end, fault, "
+                f"nodes, parameters): {error}"
             ) from error
     return _numbered_schedule("faults", faults)
 
@@ -201,7 +204,7 @@ def _read_file(path: Path) -> Schedule:
         problem = f"not a scheduled fault: {error.problem}"
         raise MalformedFile(path, error.line or 1, problem) from error
     if not faults:
-        raise MalformedFile(path, None, "holds no scheduled fault")
+        raise MalformedFile(path, None, "the file contains no scheduled faults")
     return Schedule(name=str(path), has_lines=has_lines, entries=_sort_by_time(faults))
 
 
@@ -213,14 +216,15 @@ def _fault(value: Any, path: Path, line: int | None, number: int) -> ScheduledFa
         problem = f"not a scheduled fault{label}: {error}"
         raise MalformedFile(path, line, problem) from error
     if not fault.f.startswith(("start-", "stop-", "heal-")) or fault.time_ns < 0:
-        raise MalformedFile(
-            path, line, f"not a scheduled fault{label}: f {fault.f!r} at {fault.time_ns} ns; f is "
-            "start-FAULT or stop-FAULT, and time_ns is not negative"
-        )  # fmt: skip
+        problem = (
+            f"not a scheduled fault{label}: got f={fault.f!r} and time_ns={fault.time_ns}, but f "
+            "must be start-FAULT or stop-FAULT, and time_ns must not be negative"
+        )
+        raise MalformedFile(path, line, problem)
     return fault
 
 
-# --- can this test carry it out? --------------------------------------------------------------------
+# --- validating a schedule against a test -------------------------------------------------------
 
 _SIZES: Mapping[str, Fault] = {
     "delay_ms": Fault.DELAY,
@@ -232,7 +236,7 @@ _SIZES: Mapping[str, Fault] = {
     "rate_kbps": Fault.RATE,
     "stale": Fault.STALE,
 }
-"""Parameters that any fault of links may have; a value above 0 needs this kind of fault."""
+"""Parameters of any link fault, each with the fault kind that a positive value requires."""
 
 _POSITIONS_MAX = 8
 
@@ -240,19 +244,19 @@ _POSITIONS_MAX = 8
 def fit_schedule(
     schedule: Schedule, test: Test, catalog: Catalog, *, skip: bool
 ) -> tuple[tuple[ScheduledFault, ...], tuple[LeftOut, ...]]:
-    """The faults that the test injects, and those that it leaves out.
+    """Split a schedule into the faults that the test injects and those that it skips.
 
     Args:
-        test: without that schedule.
-        skip: leave out faults that are not possible here, instead of raising an error.
+        test: the test, resolved without this schedule.
+        skip: skip unsupported faults instead of raising an error.
 
     Raises:
-        MalformedFile: an unknown fault, node, shape or action, or a malformed size.
-        Unsupported: some faults are not possible here; the error names all of them with their lines.
+        MalformedFile: a fault, node, shape or action is unknown, or a numeric parameter is invalid.
+        Unsupported: some faults are not supported. The error lists all of them with their lines.
     """
     spec = test.spec
     checker = _Checker(schedule, test, catalog)
-    checker.refuse_malformed()
+    checker.reject_malformed()
     can_wait = can_strike(test.system, test.substrate)
     if not can_wait:
         schedule = _at_known_times(schedule)
@@ -265,8 +269,8 @@ def fit_schedule(
         missing_ability = checker.missing_ability(fault, possible_kinds, missing_reasons)
         if "at" in fault.parameters and not can_wait:
             missing_ability = (
-                f"{fault_name(fault)} at a moment",
-                "only simulated nodes show it in time",
+                f"{fault_name(fault)} at a trigger point",
+                "only simulated nodes report trigger points in time; use --on sim",
             )
         is_start = fault.f.startswith("start-")
         if not is_start and fault.id in omitted_ids:
@@ -285,9 +289,9 @@ def fit_schedule(
 
 
 def _at_known_times(schedule: Schedule) -> Schedule:
-    """The schedule, in which recorded faults that waited for a moment strike at its recorded time.
+    """Reschedule each fault that waited for a trigger point at the time when it actually fired.
 
-    Those whose moment never came had no effect, and are left out with their stops.
+    Faults whose trigger point was never reached had no effect, so they and their stops are dropped.
     """
     entries: list[Entry] = []
     missed_ids: set[str] = set()
@@ -315,7 +319,7 @@ def _at_known_times(schedule: Schedule) -> Schedule:
 def _unsupported(
     schedule: Schedule, spec: TestSpec, left_out: list[tuple[Entry, LeftOut]]
 ) -> Unsupported:
-    """The error that names all faults, their lines, and what would make them possible."""
+    """Return an error that lists the unsupported faults with their lines and remedies."""
     reasons: dict[str, dict[str, list[int]]] = {}
     for entry, omission in left_out:
         kinds = reasons.setdefault(omission.why, {})
@@ -328,8 +332,8 @@ def _unsupported(
         ]
         parts.append(f"{', '.join(named)}: {why}")
     return Unsupported(
-        f"scheduled faults of {schedule.name} that are not possible on {spec.substrate}: "
-        f"{'; '.join(parts)}; --skip-unsupported leaves them out"
+        f"scheduled faults in {schedule.name} are not supported on {spec.substrate}: "
+        f"{'; '.join(parts)}. To skip them, add --skip-unsupported"
     )
 
 
@@ -342,10 +346,10 @@ def _position_text(schedule: Schedule, positions: list[int]) -> str:
 
 
 class _Checker:
-    """Checks the entries of a schedule against one test.
+    """Validates the entries of a schedule against one test.
 
-    Of a plugin's fault only the declared requirements are checked: the meaning of its targets and
-    parameters is its own.
+    For a plugin's fault, only the declared requirements are checked, because the plugin defines
+    what its targets and parameters mean.
     """
 
     def __init__(self, schedule: Schedule, test: Test, catalog: Catalog) -> None:
@@ -356,8 +360,8 @@ class _Checker:
             name for each in catalog.families.values() for name in each.faults
         }
 
-    def refuse_malformed(self) -> None:
-        """Raise an error for the first malformed entry; it names the positions of the others."""
+    def reject_malformed(self) -> None:
+        """Raise an error for the first malformed entry, and list the positions of any others."""
         problems = [
             (entry.position, problem)
             for entry in self._schedule.entries
@@ -368,7 +372,7 @@ class _Checker:
             return
         position, problem = min(problems, key=itemgetter(0))
         if other_positions := sorted({other for other, _ in problems} - {position}):
-            problem += f" (and {_position_text(self._schedule, other_positions)} too)"
+            problem += f" (more errors at {_position_text(self._schedule, other_positions)})"
         raise self._schedule.malformed(position, problem)
 
     def _problems(self, fault: ScheduledFault) -> Iterator[str]:
@@ -378,12 +382,12 @@ class _Checker:
             starts = [f"start-{known}" for known in self._faults.injectors]
             yield str(UnknownName("scheduled fault", fault.f, starts))
             return
-        at, known_moments = parameters.get("at", ()), moments(self._system.places)
-        for moment in names_of(at) if isinstance(at, str | list | tuple) else (repr(at),):
-            if known_moments and moment not in known_moments:
-                yield str(UnknownName("moment", str(moment), known_moments))
+        at, known_points = parameters.get("at", ()), moments(self._system.places)
+        for point in names_of(at) if isinstance(at, str | list | tuple) else (repr(at),):
+            if known_points and point not in known_points:
+                yield str(UnknownName("trigger point", str(point), known_points))
         if fault.f.startswith("stop-") and injector.one_shot:
-            yield f"{fault.f}: {name} is over at once and has no stop"
+            yield f"invalid fault {fault.f}: {name} is instantaneous, so it cannot be stopped"
         if name not in self._plugin_faults:
             targets = [target for target in fault.targets if target not in nodes]
             roles, _ = roles_and_shapes(self._faults.system, targets)
@@ -425,28 +429,29 @@ class _Checker:
         possible_kinds: frozenset[Fault],
         reasons: Mapping[Fault, str],
     ) -> tuple[str, str] | None:
-        """What is missing here for a well-formed fault, and what would help; None if it is possible."""
+        """Return the capability that a fault needs but the test is missing, and the remedy, or None."""
         name, nodes = fault_name(fault), self._nodes
         kinds = set() if fault.f == "heal-all" else set(self._faults.injectors[name].kinds)
-        words: list[str] = []
+        names: list[str] = []
         if name not in self._plugin_faults:
             kinds |= _kinds_of_parameters(fault, nodes)
-            words += fault.targets
+            names += fault.targets
         if name == "partition" and "cut" not in fault.parameters:
-            words.append(str(fault.parameters.get("shape", "")))
+            names.append(str(fault.parameters.get("shape", "")))
         if kind := min(kinds - possible_kinds, default=None):
             return kind.value, reasons[kind]
-        for word in words:
-            if word not in nodes and len(nodes) < MIN_NODES.get(word, 1):
+        for target in names:
+            if target not in nodes and len(nodes) < MIN_NODES.get(target, 1):
                 why = (
-                    f"it needs {MIN_NODES[word]} nodes or more, and this test has {len(nodes)}"
+                    f"at least {MIN_NODES[target]} nodes are required, but this test has "
+                    f"{len(nodes)}"
                 )
-                return f"{name} {word}", why
+                return f"{name} {target}", why
         return None
 
 
 def _kinds_of_parameters(fault: ScheduledFault, nodes: tuple[str, ...]) -> set[Fault]:
-    """The kinds of faults that the parameters of a bundled fault need, besides its own kind."""
+    """Return the additional fault kinds that the parameters of a bundled fault require."""
     parameters, kinds = fault.parameters, set[Fault]()
     if fault_name(fault) == "partition":
         cut = explicit_cut(parameters, nodes)
@@ -473,7 +478,10 @@ def _link_problems(parameters: Mapping[str, Any], nodes: tuple[str, ...]) -> Ite
     try:
         links = msgspec.convert(given, tuple[tuple[str, str], ...])
     except msgspec.ValidationError:
-        yield f'links is {given!r}; its form is [["n1", "n2"], ...]'
+        yield (
+            f'invalid value {given!r} for links: expected pairs of nodes, such as [["n1", '
+            '"n2"]]'
+        )
         return
     link_ends = (*nodes, CLIENT)
     for end in dict.fromkeys(end for link in links for end in link):
@@ -488,4 +496,4 @@ def _number_problems(
         value = parameters.get(name)
         if isinstance(value, bool) or not isinstance(value, int | float):
             problem = f"is {value!r}" if name in parameters else "is missing"
-            yield f"{fault}: {name} {problem}; a number is needed"
+            yield f"{fault}: parameter {name} {problem}; expected a number"

@@ -1,17 +1,18 @@
-"""Client operations at fixed times: from a file, from a run, or from a test in Python.
+"""Scripted client operations, which come from a file, from an earlier run, or from Python.
 
-A file has one operation per line.  ``worker`` 0 and ``key`` and ``value`` null may be left out:
+A file has one operation per line. ``worker`` defaults to 0, and ``key`` and ``value`` default to
+null:
 
     {"time_ns":2000000000,"worker":0,"f":"write","key":3,"value":7}
     {"time_ns":4500000000,"worker":1,"f":"read","key":3}
 
-A run's ``history.jsonl`` can be given for the operations that its clients invoked in the main phase,
-its ``spec.json`` for its own scripted operations.  In Python an operation may also be a row of these
-columns, with the time in seconds:
+A run's ``history.jsonl`` provides the operations that its clients invoked in the main phase, and a
+run's ``spec.json`` provides its scripted operations. In Python, an operation can also be a row of
+the same columns, with the time in seconds:
 
     (2.0, 0, "write", 3, 7), (4.5, 1, "read", 3)
 
-An operation that the workload cannot carry out is refused with its line before anything starts.
+An operation that the workload does not support is rejected, with its line, before anything starts.
 """
 
 from __future__ import annotations
@@ -38,14 +39,14 @@ from splitbrain.results.runs import read_spec
 
 _COLUMNS = ("time", "worker", "f", "key", "value", "index")
 _SAMPLE_SIZE = 500
-"""The number of random operations of the workload that show its keys and values."""
+"""The number of random operations to sample in order to learn a workload's key and value types."""
 
 NumberedOperation = tuple[ScriptedOperation, int | None]
-"""An operation with its line or number; None: it comes from a run."""
+"""An operation with its line or row number, or with None if it comes from a run."""
 
 
 def operations_of(history: History, concurrency: int) -> tuple[ScriptedOperation, ...]:
-    """The invocations of the main phase; a run adds those of its final phase by itself."""
+    """Return the invocations of the main phase. A run generates its own final phase."""
     end_ns = phase_marks(history).get("heal")
     return tuple(
         ScriptedOperation(
@@ -66,17 +67,17 @@ def operations_of(history: History, concurrency: int) -> tuple[ScriptedOperation
 def find_operations(
     source: str | Path | Sequence[Any], workload: Workload
 ) -> tuple[ScriptedOperation, ...]:
-    """The operations of a file, or of a test in Python.
+    """Read and validate the operations in a file or in a list of rows.
 
     Raises:
-        MalformedFile: no such file, or a line is no operation of this workload.
-        RequestError: a row in Python is no operation of this workload.
+        MalformedFile: the file does not exist, or a line is not an operation of this workload.
+        RequestError: a row is not an operation of this workload.
     """
     if isinstance(source, str | Path):
         path = Path(source)
         numbered_operations = _read(path)
         if not numbered_operations:
-            raise MalformedFile(path, None, "holds no operation")
+            raise MalformedFile(path, None, "the file contains no operations")
     else:
         path = None
         numbered_operations = [
@@ -84,12 +85,12 @@ def find_operations(
             for number, row in enumerate(source, start=1)
         ]
     examples = _examples(workload)
-    for operation, place in numbered_operations:
+    for operation, position in numbered_operations:
         problem = _problem(operation, workload, examples)
         if problem and path is not None:
-            raise MalformedFile(path, place, problem)
+            raise MalformedFile(path, position, problem)
         if problem:
-            raise RequestError(f"operation {place}: {problem}")
+            raise RequestError(f"operation {position}: {problem}")
     return tuple(operation for operation, _ in numbered_operations)
 
 
@@ -114,14 +115,14 @@ def _read(path: Path) -> list[NumberedOperation]:
 
 
 def _operation_of_fields(value: Any) -> ScriptedOperation:
-    """An operation from a JSON object; raises ValueError."""
+    """Convert a JSON object to an operation, or raise ValueError."""
     if isinstance(value, Mapping):
         unknown_fields = sorted(set(value) - set(ScriptedOperation.__struct_fields__))
         if unknown_fields:
             raise ValueError(f"unknown field {unknown_fields[0]!r}")
     operation = msgspec.convert(value, ScriptedOperation)
     if operation.time_ns < 0 or operation.worker < 0:
-        raise ValueError("time_ns and worker are not negative")
+        raise ValueError("time_ns and worker must not be negative")
     return operation
 
 
@@ -141,15 +142,15 @@ def _operation_of_row(row: Any, number: int) -> ScriptedOperation:
     except (TypeError, ValueError) as error:
         columns = ", ".join(_COLUMNS)
         raise RequestError(
-            f"operation {number}: {row!r} is no operation, whose columns are {columns}: {error}"
+            f"operation {number}: invalid row {row!r}: expected ({columns}): {error}"
         ) from error
 
 
-# --- can this workload carry it out? ------------------------------------------------------------------
+# --- validating operations against a workload ---------------------------------------------------
 
 
 def _examples(workload: Workload) -> Mapping[str, Sequence[tuple[Any, Any]]]:
-    """Keys and values of each function, from random operations of the workload."""
+    """Sample the workload's generator, and return example keys and values for each function."""
     examples: dict[str, list[tuple[Any, Any]]] = {}
     for op in invocations(clients(workload.generator), max_ops=_SAMPLE_SIZE, concurrency=5):
         examples.setdefault(op.f, []).append((op.key, op.value))
@@ -161,10 +162,10 @@ def _problem(
     workload: Workload,
     examples: Mapping[str, Sequence[tuple[Any, Any]]],
 ) -> str | None:
-    """Why the workload cannot carry out an operation."""
+    """Return the reason why the workload cannot perform an operation, or None if it can."""
     functions = tuple(dict.fromkeys((*workload.functions, *examples)))
     if operation.f not in functions:
-        return str(UnknownName(f"operation of {workload.name}", operation.f, functions))
+        return str(UnknownName(f"{workload.name} operation", operation.f, functions))
     for index, name in enumerate(("key", "value")):
         samples = [example[index] for example in examples.get(operation.f, ())]
         value = getattr(operation, name)

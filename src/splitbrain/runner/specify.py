@@ -1,4 +1,4 @@
-"""From the arguments of ``splitbrain run`` to a TestSpec, and back to the command that repeats it."""
+"""Converts the arguments of ``splitbrain run`` to a TestSpec, and a TestSpec back to a command."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.contracts.option import split_list
+from splitbrain.contracts.option import split_list, standard_options
 from splitbrain.contracts.settings import DEFAULTS, SETTINGS
 from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.contracts.spec import Scalar, TestSpec
@@ -25,24 +25,26 @@ from splitbrain.systems.endpoints import addresses_in
 
 
 def make_spec(settings: Mapping[str, Any], catalog: Catalog) -> TestSpec:
-    """The spec of a test; its seed is drawn if none is given.
+    """Build the spec of a test, with a random seed if none is given.
 
     Args:
-        settings: by name, as in SETTINGS; the others have their defaults.
+        settings: values keyed as in ``SETTINGS``. Missing settings get their defaults.
 
     Raises:
-        RequestError: an invalid value, or an unknown name.
-        Unsupported: a fault of the schedule is not possible here.
+        RequestError: a value is invalid, or a name is unknown.
+        Unsupported: a fault in the schedule is not supported.
     """
     values = {**DEFAULTS, **settings}
     if values["endpoints"] and values["client_program"]:
         if values["system"] not in (DEFAULTS["system"], "client-program"):
             raise RequestError(
-                "--client-program speaks to --endpoints by itself; leave --system "
-                f"{values['system']} out"
+                f"--system {values['system']} cannot be used with both --client-program and "
+                "--endpoints, because the program connects to the endpoints itself; remove "
+                "--system"
             )
         values["system"] = "client-program"
-    options = {**options_of(values["options"]), **_location_options(values, catalog)}
+    options = catalog.stored_options(options_of(values["options"]))
+    options |= _location_options(values, catalog)
     flags = {
         "client-program": values["client_program"],
         "check": ",".join(values["checks"]),
@@ -50,10 +52,10 @@ def make_spec(settings: Mapping[str, Any], catalog: Catalog) -> TestSpec:
     }
     options |= {name: value for name, value in flags.items() if value}
     existing_nodes = _existing_nodes(options, values)
-    # Workers are spread over as many nodes as there are endpoints.
+    # With --endpoints, each address counts as one node.
     node_count = len(addresses_in(RunOptions.of(options).endpoints or "")) or values["nodes"]
     if node_count < 1:
-        raise RequestError(f"--nodes {node_count} must be at least 1")
+        raise RequestError(f"invalid value {node_count} for --nodes: expected at least 1")
     nodes = existing_nodes or tuple(f"n{number + 1}" for number in range(node_count))
     spec = TestSpec(
         workload=values["workload"],
@@ -70,7 +72,7 @@ def make_spec(settings: Mapping[str, Any], catalog: Catalog) -> TestSpec:
         options=options,
         load=values["load"],
     )
-    # An unknown system is reported before its schedules are searched.
+    # Create the system first, so that an unknown system is reported before an unknown schedule.
     system = make_system(spec, catalog)
     if not existing_nodes:
         spec = msgspec.structs.replace(spec, nodes=(*nodes, *system.further_nodes(spec)))
@@ -88,7 +90,8 @@ def make_spec(settings: Mapping[str, Any], catalog: Catalog) -> TestSpec:
     for name in RotationOptions.of(spec).required or ():
         if name not in spec.nemesis:
             raise RequestError(
-                f"option required-faults names {name}, which is not among the faults of --nemesis"
+                f"option required-faults includes {name}, but --nemesis does not; add it to "
+                "--nemesis"
             )
     if values["operations"] is not None:
         from splitbrain.runner.script import find_operations
@@ -100,7 +103,7 @@ def make_spec(settings: Mapping[str, Any], catalog: Catalog) -> TestSpec:
         )
     if values["faults"] is None:
         if values["skip_unsupported"]:
-            raise RequestError("--skip-unsupported goes with --faults FILE; leave it out")
+            raise RequestError("--skip-unsupported requires --faults FILE")
         return spec
     from splitbrain.runner.schedule import find_schedule, fit_schedule
 
@@ -114,9 +117,9 @@ def make_spec(settings: Mapping[str, Any], catalog: Catalog) -> TestSpec:
 def _all_faults(
     spec: TestSpec, catalog: Catalog, system: System
 ) -> tuple[TestSpec, tuple[str, ...]]:
-    """The faults that ``all`` stands for.
+    """Expand ``all`` to a list of faults, and return it with the possibly adjusted spec.
 
-    If more faults are possible when they spare the leader, they strike only followers.
+    If sparing the leader makes more faults possible, the returned spec targets only followers.
     """
     faults = inside_model(spec, catalog, system=system)
     if RotationOptions.given(spec).targets is not None or len(spec.nodes) == 1:
@@ -131,11 +134,11 @@ def _all_faults(
 
 
 def _location_options(values: Mapping[str, Any], catalog: Catalog) -> dict[str, str | bool]:
-    """The options for existing containers, hosts and endpoints.
+    """Return the options that describe existing containers, hosts and endpoints.
 
     Raises:
-        RequestError: hosts without ``--on ssh``, malformed, or not owned by the user; endpoints of a
-            system that the test starts itself.
+        RequestError: hosts are malformed, not confirmed as the user's, or given without ``--on
+            ssh``, or the system does not support endpoints.
     """
     options: dict[str, str | bool] = {}
     if values["compose"]:
@@ -144,9 +147,7 @@ def _location_options(values: Mapping[str, Any], catalog: Catalog) -> dict[str, 
         options["containers"] = ",".join(values["containers"])
     hosts, file, is_owner = values["hosts"], values["hosts_file"], values["own"]
     if (hosts or file or is_owner) and values["on"] != "ssh":
-        raise RequestError(
-            "--node, --hosts and --yes-i-own-these-hosts go with --on ssh; leave them out"
-        )
+        raise RequestError("--node, --hosts and --yes-i-own-these-hosts require --on ssh")
     if hosts or file:
         options["hosts"] = choose_hosts(hosts, file, own=is_owner)
     if not values["endpoints"]:
@@ -157,31 +158,32 @@ def _location_options(values: Mapping[str, Any], catalog: Catalog) -> dict[str, 
             for name, make in catalog.systems.items()
             if getattr(make, "takes_endpoints", False)
         ]
+        default = " (the default system)" if values["system"] == DEFAULTS["system"] else ""
         raise RequestError(
-            f"--endpoints goes with --system {' or '.join(supporting_systems)}, "
-            f"not with {values['system']}"
-            f"{', which is the default' if values['system'] == DEFAULTS['system'] else ''}"
+            f"--endpoints is not supported for {values['system']}{default}; use --system "
+            f"{' or '.join(supporting_systems)}"
         )
     if values["topology"]:
         raise RequestError(
-            "--topology with --endpoints: a cluster that runs already has its place; leave one out"
+            "--topology cannot be used with --endpoints, because splitbrain cannot change "
+            "the layout of an existing cluster; remove one of them"
         )
-    # There are no faults, so proxies are not needed.
+    # No network faults are injected into an existing cluster, so proxies are not needed.
     return {**options, "endpoints": str(values["endpoints"]), "proxies": False}
 
 
 def _existing_nodes(options: Mapping[str, Any], values: Mapping[str, Any]) -> tuple[str, ...]:
-    """The names of existing containers or hosts; none if the test creates its nodes.
+    """Return the names of existing containers or hosts, or () if the test creates its own nodes.
 
     Raises:
-        RequestError: they do not match ``--on``, or their number is not that of ``--nodes``.
-        HostError: no engine answers, or these containers cannot be nodes.
+        RequestError: they do not match ``--on``, or their number differs from ``--nodes``.
+        HostError: the Docker engine is unreachable, or the containers cannot be used as nodes.
     """
     docker, hosts = DockerOptions.given(options), SshOptions.given(options).hosts
     if docker.compose is not None or docker.containers is not None:
         if values["on"] != "docker":
             raise RequestError(
-                f"--compose and --container go with --on docker, not with --on {values['on']}"
+                f"--compose and --container require --on docker, not --on {values['on']}"
             )
         from splitbrain.substrates.docker.substrate import node_names
 
@@ -193,15 +195,16 @@ def _existing_nodes(options: Mapping[str, Any], values: Mapping[str, Any]) -> tu
     if values["nodes"] not in (len(names), DEFAULTS["nodes"]):
         noun = "containers" if values["on"] == "docker" else "hosts"
         raise RequestError(
-            f"--nodes {values['nodes']}, but {len(names)} {noun}: each is a node; leave --nodes out"
+            f"--nodes {values['nodes']} does not match the number of {noun} ({len(names)}), "
+            "each of which is one node; remove --nodes"
         )
     return names
 
 
 def with_checks(spec: TestSpec, system: System) -> TestSpec:
-    """The spec with all checks of the system, unless it names some itself.
+    """Enable all of the system's final checks, unless the spec already selects checks.
 
-    The checks compare nodes, so there must be at least two.
+    The checks compare nodes with each other, so they need at least two nodes.
     """
     checks = sorted(system.checks)
     if not checks or RunOptions.given(spec).check is not None or len(spec.nodes) < 2:
@@ -211,7 +214,7 @@ def with_checks(spec: TestSpec, system: System) -> TestSpec:
 
 
 def faults_of(text: str) -> tuple[str, ...]:
-    """The names of ``--nemesis``.
+    """Split the value of ``--nemesis`` into fault names.
 
     >>> faults_of("partition, kill"), faults_of("none")
     (('partition', 'kill'), ())
@@ -220,12 +223,14 @@ def faults_of(text: str) -> tuple[str, ...]:
     if "none" not in names:
         return names
     if len(names) > 1:
-        raise RequestError(f"--nemesis {text!r}: none cannot be joined with other faults")
+        raise RequestError(
+            f"invalid value {text!r} for --nemesis: none cannot be combined with other faults"
+        )
     return ()
 
 
 def options_of(assignments: Sequence[str] | Mapping[str, object]) -> dict[str, Scalar]:
-    """The values of options; text that looks like a number or a boolean is converted.
+    """Parse option assignments, converting values that look like numbers or booleans.
 
     >>> options_of(["keys=3", "scale=0.5", "proxies=false", "read-from=leader"])
     {'keys': 3, 'scale': 0.5, 'proxies': False, 'read-from': 'leader'}
@@ -238,7 +243,7 @@ def options_of(assignments: Sequence[str] | Mapping[str, object]) -> dict[str, S
     for pair in assignments:
         name, equals, value = pair.partition("=")
         if not equals or not name or not value:
-            raise RequestError(f"--option {pair!r}: write it as NAME=VALUE")
+            raise RequestError(f"invalid value {pair!r} for --option: expected NAME=VALUE")
         options[name] = _scalar(value)
     return options
 
@@ -253,7 +258,7 @@ def _scalar(text: str) -> Scalar:
 
 
 def concurrency_of(value: int | str, nodes: int) -> int:
-    """The number of workers, which may be given as a multiple of the number of nodes.
+    """Parse the number of workers, which can be a multiple of the number of nodes.
 
     >>> concurrency_of(10, 5), concurrency_of("2n", 5)
     (10, 10)
@@ -262,16 +267,17 @@ def concurrency_of(value: int | str, nodes: int) -> int:
     number = text.removesuffix("n")
     if not (number.isascii() and number.isdigit()) or not 0 < int(number[:7]) <= 100_000:
         raise RequestError(
-            f"--concurrency {text!r}: a number such as 10, or a multiple of nodes such as 2n"
+            f"invalid value {text!r} for --concurrency: expected an integer from 1 to "
+            "100000, or a multiple of the node count such as 2n"
         )
     return int(number) * (nodes if text.endswith("n") else 1)
 
 
 def rerun_command(spec: TestSpec, system: System, directory: Path) -> str:
-    """The command line that runs the spec again.
+    """Return the command that runs the spec again.
 
-    Scripted operations are taken from the run's spec.json, and so is a schedule of faults, unless the
-    system ships it.
+    The command reads scripted operations from the run's spec.json. It also reads the fault schedule
+    from there, unless the schedule is bundled with the system.
     """
     default = TestSpec(workload="")
     parts = ["splitbrain", "run", spec.workload, "--on", spec.substrate]
@@ -303,7 +309,7 @@ def rerun_command(spec: TestSpec, system: System, directory: Path) -> str:
 
 
 def _script_flags(spec: TestSpec, system: System, directory: Path) -> list[str]:
-    """The flags for faults and operations at fixed times."""
+    """Return the flags for scheduled faults and scripted operations."""
     parts = []
     spec_path = str(directory / "spec.json")
     if spec.schedule or spec.left_out:
@@ -320,10 +326,10 @@ def _script_flags(spec: TestSpec, system: System, directory: Path) -> list[str]:
 
 
 def _option_flags(spec: TestSpec, system: System) -> list[str]:
-    """The flags for all options that differ from those set by default."""
+    """Return the flags for the options that differ from their defaults."""
     default_options = with_checks(msgspec.structs.replace(spec, options={}), system).options
     parts = []
-    for name, value in sorted(spec.options.items()):
+    for name, value in sorted(standard_options(spec).items()):
         if name not in default_options or default_options[name] != value:
             text = str(value).lower() if isinstance(value, bool) else str(value)
             parts += ["--option", f"{name}={text}"]
@@ -331,7 +337,7 @@ def _option_flags(spec: TestSpec, system: System) -> list[str]:
 
 
 def _number(value: float) -> str:
-    """A number with all its digits, but without a trailing ``.0``.
+    """Format a number at full precision, without a trailing ``.0``.
 
     >>> _number(60.0), _number(0.1), _number(1234567.5)
     ('60', '0.1', '1234567.5')

@@ -1,7 +1,8 @@
-"""``run --stop-on-anomaly``: ends a run as soon as a violation is found in its history so far.
+"""Implements ``run --stop-on-anomaly``, which stops a run at the first violation in its history.
 
-history.jsonl is checked while it grows: by a separate process, or in a simulation by this one, at steps
-of virtual time.  The verdict still follows from the whole history.
+history.jsonl is checked while it grows. For real nodes a separate process does this. In a
+simulation this process does it, at intervals of virtual time. The final verdict is still computed
+from the whole history.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ _POLL_S: Final = 0.2
 
 
 class _GrowingHistory:
-    """A run's history.jsonl, and the check of its content so far."""
+    """Incrementally checks a history.jsonl that is still being written."""
 
     def __init__(self, directory: Path, model: Model) -> None:
         self._file = GrowingFile(directory / "history.jsonl", Op)
@@ -38,7 +39,7 @@ class _GrowingHistory:
         self._check = OngoingCheck(model)
 
     def broken_key(self) -> str | None:
-        """Check the new operations; the first key that is not linearizable, as text."""
+        """Check the new operations. Return the first key that is not linearizable, as text, or None."""
         while ops := self._file.read_block():
             for op in ops:
                 if op.process != NEMESIS and op.f != REPLICAS:
@@ -47,11 +48,11 @@ class _GrowingHistory:
 
 
 class AnomalyWatch:
-    """A process that checks the registers of a run while it goes on, until one is not linearizable.
+    """A process that checks a running test's registers until it finds one that is not linearizable.
 
     Args:
-        spec: of the run; ``register_of`` must have a model for its workload.
-        directory: of the run; its history.jsonl must exist.
+        spec: the run's spec. ``register_of`` must accept its workload.
+        directory: the run directory, in which history.jsonl must already exist.
     """
 
     def __init__(self, spec: TestSpec, directory: Path) -> None:
@@ -59,10 +60,10 @@ class AnomalyWatch:
         self._pool.submit(None, _await_violation, spec, directory)
 
     def broken_key(self) -> str | None:
-        """The key that is not linearizable, as text; None while none is known.
+        """Return the key that is not linearizable, as text, or None if none has been found yet.
 
         Raises:
-            EOFError: the process has already returned its key, or it broke.
+            EOFError: the process has already returned its key, or it has crashed.
         """
         if not self._pool.running:
             raise EOFError
@@ -73,16 +74,16 @@ class AnomalyWatch:
         return None
 
     def close(self) -> None:
-        """Stop the process at once."""
+        """Stop the process immediately."""
         self._pool.give_up(0.0)
         self._pool.close()
 
 
 def watch_stored_run(spec: TestSpec, directory: Path) -> AnomalyWatch | None:
-    """Start checking a run that another process writes; None if its workload has no registers.
+    """Start checking a run that another process is writing. Return None if it has no registers.
 
-    The plugins that the spec names are not loaded, because the directory may be untrusted.  They may
-    have replaced a built-in workload, so such a run is not checked at all.
+    The spec's plugins are not loaded, because the directory may be untrusted. A plugin may have
+    replaced a built-in workload, so a run that uses plugins is not checked at all.
     """
     if spec.load:
         return None
@@ -94,15 +95,15 @@ def watch_stored_run(spec: TestSpec, directory: Path) -> AnomalyWatch | None:
 
 
 class StopOnAnomaly:
-    """Checks a run whenever its progress is reported, and ends it at the first violation.
+    """Checks a run at each progress report, and stops it at the first violation.
 
     Args:
-        directory: of the run; its history.jsonl must exist.
-        recorder: of the run; records why it ended.
+        directory: the run directory, in which history.jsonl must already exist.
+        recorder: records why the run was stopped.
 
     Attributes:
-        stopped: whether a violation has ended the run.
-        close: to be called after the run.
+        stopped: whether a violation has stopped the run.
+        close: a function to call after the run.
     """
 
     def __init__(self, test: Test, directory: Path, recorder: Recorder) -> None:
@@ -119,12 +120,14 @@ class StopOnAnomaly:
         self._broken_key, self.close = partial(self._found_key, watch), watch.close
 
     def _found_key(self, watch: AnomalyWatch) -> str | None:
-        """The key that the other process has found."""
+        """Return the key that the watcher process has found, if any."""
         try:
             return watch.broken_key()
         except EOFError:
             self._broken_key = lambda: None
-            self._record("the check for --stop-on-anomaly broke; the run goes on without it")
+            self._record(
+                "the check for --stop-on-anomaly crashed; the run continues without it"
+            )
             return None
 
     def _record(self, text: str) -> None:
@@ -134,7 +137,7 @@ class StopOnAnomaly:
     def wrap_progress(
         self, progress: Callable[[Any], None] | None, stop: asyncio.Event
     ) -> Callable[[Any], None]:
-        """A ``progress`` callback for the run that also sets ``stop`` at a violation."""
+        """Return a progress callback that calls ``progress``, and sets ``stop`` on a violation."""
 
         def check(state: Any) -> None:
             if progress is not None:
@@ -145,30 +148,30 @@ class StopOnAnomaly:
             key = self._broken_key()
             if key is not None:
                 self.stopped = True
-                self._record(f"ended by --stop-on-anomaly: {key} is not linearizable")
+                self._record(f"stopped by --stop-on-anomaly: {key} is not linearizable")
                 stop.set()
 
         return check
 
 
 def register_of(workload: Workload) -> Model:
-    """The model of a workload's registers.
+    """Return the model of a workload's registers.
 
     Raises:
-        RequestError: it has none.
+        RequestError: the workload has no registers.
     """
     for checker in workload.checkers.values():
         checker = getattr(checker, "inner", checker)
         if isinstance(checker, LinearizableChecker) and checker.model.family == "register":
             return checker.model
     raise RequestError(
-        "--stop-on-anomaly checks registers while they are used (register, cas-register, kv); "
-        f"{workload.name} is checked at its end: leave it out"
+        "--stop-on-anomaly supports only register workloads (register, cas-register, kv), "
+        f"and {workload.name} can be checked only after the run; remove the option"
     )
 
 
 def _await_violation(spec: TestSpec, directory: Path) -> str:
-    """Check a growing history until a key is not linearizable; this runs in a worker process."""
+    """Check a growing history until a key is not linearizable. This runs in a worker process."""
     catalog = catalogs.load(spec.load, catalogs.builtin())
     history = _GrowingHistory(directory, register_of(catalogs.make_workload(spec, catalog)))
     while (key := history.broken_key()) is None:

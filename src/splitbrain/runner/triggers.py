@@ -1,15 +1,15 @@
-"""Which faults triggered an anomaly of a simulated run: those without which the same run has none.
+"""Finds the faults that triggered an anomaly in a simulated run.
 
-A fault may be active during an anomaly without having caused it.  In simulation this can be tested:
-the run is repeated in memory with its seed and its recorded faults, except one, until just after the
-time of the first anomaly.
+A fault can be active during an anomaly without causing it. A simulation can test this by repeating
+the run in memory, with the same seed and all recorded faults but one, until just after the first
+anomaly. The search has these steps:
 
-    without the likeliest fault: no anomaly?        ->  it is a trigger, if the next line holds, too
-    with all faults: the same kind of anomaly?      ->  only then a repetition proves anything
-    else without any fault: still an anomaly?       ->  none of them was needed
-    else without each of the others in turn
+1. Remove the most likely fault. If the anomaly disappears, that fault is a trigger, provided that a
+   repetition with all faults reproduces the same kind of anomaly.
+2. Otherwise, remove all faults. If an anomaly still occurs, no fault was needed.
+3. Otherwise, remove each of the other faults in turn.
 
-The repetitions have a limit in processor time; the verdict does not depend on them.
+The repetitions have a CPU time limit, and never affect the verdict.
 """
 
 from __future__ import annotations
@@ -42,14 +42,14 @@ def try_faults(
     pace: float,
     seconds: float,
 ) -> tuple[TriedFault, ...]:
-    """Repeat an invalid run without its faults.
+    """Repeat an invalid run without each of its faults, and return the outcomes.
 
     Args:
-        run: a stored run in simulation.
-        result: its verdict.
-        simulate: runs a spec in memory.
-        pace: processor seconds per simulated second.
-        seconds: the limit in processor time; no repetition begins that would probably exceed it.
+        run: a simulated run.
+        result: the run's result.
+        simulate: a function that runs a spec in memory.
+        pace: CPU seconds per simulated second.
+        seconds: the CPU time limit. A repetition that would probably exceed it is not started.
     """
     anomalies = findings(result) if result.verdict == INVALID else ()
     if run.spec.substrate != "sim" or not anomalies or not run.faults:
@@ -70,7 +70,7 @@ def try_faults(
     bands.sort(key=lambda band: (distances[band.ops], -band.start_ns))
     active_count = sum(distance == 0 for distance in distances.values())
     repetitions = _Repetitions(run, simulate, until_ns, pace, time.process_time() + seconds)
-    # No time is left, or a plug-in runs only once.  The verdict stands.
+    # Time may run out, or a plugin may not support a second run. Neither affects the verdict.
     with suppress(BudgetExhausted, Exception):
         repetitions.try_bands(bands, active_count, anomaly.kind)
     return tuple(
@@ -80,7 +80,7 @@ def try_faults(
 
 
 def _distance_ns(band: Application, times_ns: Sequence[int]) -> int:
-    """The distance from a fault to the nearest of these times; 0 if it was active at one of them."""
+    """Return the distance from a fault to the nearest time, or 0 if it was active at one of them."""
     return min(
         max(band.start_ns - time_ns, time_ns - band.until_ns(time_ns), 0)
         for time_ns in times_ns
@@ -88,10 +88,10 @@ def _distance_ns(band: Application, times_ns: Sequence[int]) -> int:
 
 
 class _Repetitions:
-    """Repetitions of one run up to a certain time, within a limit of processor time.
+    """Repeats one run up to a given point in time, within a CPU time limit.
 
     Attributes:
-        results: each fault that was tried, and whether the run without it has no anomaly.
+        results: each fault that was removed, and whether the anomaly then disappeared.
     """
 
     def __init__(
@@ -116,12 +116,12 @@ class _Repetitions:
         """Repeat the run without each fault in turn.
 
         Args:
-            bands: the faults, the likeliest first.
-            active_count: how many of them were active during an operation of the evidence; the others
+            bands: the fault intervals, most likely trigger first.
+            active_count: how many of them overlap an operation in the evidence. The remaining ones
                 are tried only until a trigger is found.
 
         Raises:
-            BudgetExhausted: no time is left for another repetition, or one was not decided in time.
+            BudgetExhausted: there is no time for another repetition, or its check did not finish.
         """
         trigger_count = 0
         for index, band in enumerate(bands):
@@ -146,10 +146,10 @@ class _Repetitions:
 
 
 def _is_clean(result: Result) -> bool:
-    """Whether there is no anomaly; the checker ``earned`` does not count in so short a run.
+    """Return whether the result has no anomaly. ``earned`` is ignored, because the run is so short.
 
     Raises:
-        BudgetExhausted: the checkers did not decide.
+        BudgetExhausted: the checkers were inconclusive.
     """
     verdict = worst(part.verdict for name, part in result.checkers.items() if name != "earned")
     if verdict == UNKNOWN:
@@ -158,7 +158,7 @@ def _is_clean(result: Result) -> bool:
 
 
 def _without(faults: Sequence[ScheduledFault], band: Application) -> list[ScheduledFault]:
-    """The schedule without one fault and its stop."""
+    """Return the schedule without one fault and its stop."""
     kept, stop_name = [], ""
     for fault in faults:
         if fault.f == f"start-{band.fault}" and fault.time_ns == band.start_ns:

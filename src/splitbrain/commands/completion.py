@@ -1,0 +1,34 @@
+"""``splitbrain completion``: prints the script that enables tab completion in a shell."""
+
+from __future__ import annotations
+
+import click
+
+from splitbrain.commands.help import Command
+
+COMPLETE_VARIABLE = "_SPLITBRAIN_COMPLETE"
+"""The environment variable in which a completion script asks for candidates."""
+
+
+@click.command(
+    "completion",
+    cls=Command,
+    short_help="Print the tab completion script for bash, zsh or fish.",
+    examples=(
+        "splitbrain completion bash >> ~/.bashrc",
+        "splitbrain completion zsh >> ~/.zshrc",
+        "splitbrain completion fish > ~/.config/fish/completions/splitbrain.fish",
+    ),
+)
+@click.argument("shell", type=click.Choice(["bash", "zsh", "fish"]))
+@click.pass_context
+def command(context: click.Context, shell: str) -> None:
+    """Print the script that enables tab completion in a shell.
+
+    The script completes commands, flags, paths, and the names of bundled workloads, systems, faults
+    and options. Add it to your shell's startup file, and open a new shell. In zsh, it must come after
+    compinit.
+    """
+    from splitbrain.commands.shells import respond
+
+    click.echo(respond(context.find_root().command, COMPLETE_VARIABLE, f"{shell}_source"))

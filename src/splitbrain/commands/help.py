@@ -1,0 +1,102 @@
+"""The layout of ``--help``: groups of commands, groups of options, exit codes and examples.
+
+The CLI reference in the documentation is generated from the same objects.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any, Final
+
+import click
+
+COMMAND_GROUPS: Final[Mapping[str, tuple[str, ...]]] = {
+    "Test": ("run", "demo", "drill", "hunt", "experiment", "mark"),
+    "Analyze": (
+        "check", "report", "serve", "replay", "shrink", "compare", "trends", "export",
+    ),
+    "Set up": ("list", "doctor", "new", "image", "completion", "heal", "prune"),
+    "minitikv": ("up", "edge", "kubernetes", "selftest"),
+}  # fmt: skip
+"""All commands by heading, in the order in which ``splitbrain --help`` lists them."""
+
+VERDICT_EXIT_CODES: Final[Mapping[int, str]] = {
+    0: "Valid: no anomaly was found.",
+    1: "Invalid: the history contains an anomaly.",
+    2: "The command line or an input file is malformed.",
+    3: "Unknown: the result is inconclusive.",
+    4: "The command could not run, so there is no verdict.",
+}
+"""The exit codes of the commands that produce a verdict."""
+
+
+class Command(click.Command):
+    """A command whose help groups its options, and ends with exit codes and examples.
+
+    Attributes:
+        groups: the flags under each heading. Without groups, all options share one heading.
+        exit_codes: the meaning of each exit code, if the command has codes of its own.
+        examples: complete command lines.
+    """
+
+    def __init__(
+        self,
+        *arguments: Any,
+        examples: Sequence[str],
+        groups: Mapping[str, Sequence[str]] = {},
+        exit_codes: Mapping[int, str] = {},
+        **keywords: Any,
+    ) -> None:
+        super().__init__(*arguments, **keywords)
+        self.groups = groups
+        self.exit_codes = exit_codes
+        self.examples = examples
+
+    def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        """Write the options under their headings, with ``--help`` in the last group."""
+        groups = option_groups(self) or [("Options", [])]
+        groups[-1][1].extend(filter(None, [self.get_help_option(ctx)]))
+        for heading, options in groups:
+            with formatter.section(heading):
+                formatter.write_dl(
+                    [record for option in options if (record := option.get_help_record(ctx))],
+                    col_max=24,
+                )
+
+    def format_epilog(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        """Write the exit codes and the examples. Examples are not wrapped, so they can be copied."""
+        if self.exit_codes:
+            with formatter.section("Exit codes"):
+                formatter.write_dl(
+                    [(str(code), text) for code, text in self.exit_codes.items()]
+                )
+        with formatter.section("Examples" if len(self.examples) > 1 else "Example"):
+            for example in self.examples:
+                formatter.write(f"  {example}\n")
+
+
+class CommandGroup(Command, click.Group):
+    """A command with subcommands, such as ``splitbrain image``."""
+
+    command_class = Command
+
+    def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        """Write the subcommands, and then the options."""
+        self.format_commands(ctx, formatter)
+        super().format_options(ctx, formatter)
+
+
+def option_groups(command: click.Command) -> list[tuple[str, list[click.Option]]]:
+    """Return a command's visible options, except ``--help``, grouped under their headings."""
+    remaining = {
+        parameter.opts[0]: parameter
+        for parameter in command.params
+        if isinstance(parameter, click.Option) and not parameter.hidden
+    }
+    groups = [
+        (heading, [remaining.pop(flag) for flag in flags])
+        for heading, flags in getattr(command, "groups", {}).items()
+    ]
+    if remaining:
+        groups.append(("Other options" if groups else "Options", list(remaining.values())))
+    return groups
