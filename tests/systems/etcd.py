@@ -1,4 +1,4 @@
-"""Starts one member of etcd on loopback."""
+"""Starts a single etcd member on the loopback interface."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def free_address():
 
 @contextlib.contextmanager
 def etcd(data_dir, *flags, scheme="http"):
-    """The member's address for clients; it may take a moment until it serves."""
+    """Yield the member's client address. The member may need a moment to become ready."""
     address, peer = free_address(), f"http://{free_address()}"
     client = f"{scheme}://{address}"
     argv = [

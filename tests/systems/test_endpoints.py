@@ -1,4 +1,4 @@
-"""Addresses of servers that run already: how they are parsed, and that errors do not show secrets."""
+"""Tests of ``--endpoints``: URL parsing, and errors that must not reveal secrets."""
 
 import pytest
 
@@ -13,7 +13,7 @@ def parse(text):
     return endpoints_of(TestSpec(workload="register", options={"endpoints": text}), SCHEMES)
 
 
-def test_urls_say_where_and_as_whom():
+def test_url_is_parsed_into_host_port_user_and_options():
     first, second = parse("redis://me%40home@db.example/3, rediss://[::1]:7000?cafile=/ca.pem")
     assert (first.host, first.port, first.user, first.path) == (
         "db.example",
@@ -38,7 +38,7 @@ def test_urls_say_where_and_as_whom():
         "redis://hunter2:0",
     ],
 )
-def test_what_is_refused_is_not_shown(text):
+def test_error_does_not_quote_the_rejected_address(text):
     with pytest.raises(RequestError) as error:
         parse(text)
     assert "hunter2" not in str(error.value)

@@ -1,4 +1,4 @@
-"""Sessions with a real etcd: with what a transaction conflicts, and what errors mean for a write."""
+"""Tests of sessions against a real etcd: transaction conflicts, and the outcome of failed writes."""
 
 from __future__ import annotations
 
@@ -39,28 +39,28 @@ async def connect(address):
 
 
 CONFLICTS = {
-    "a key in the range was set": (("put", "b", 9), 0),
-    "a key came into the range": (("put", "bb", 9), 0),
-    "a key of the range went": (("delete", "b", None), 0),
-    "a key was set anew to what it was": (("put", "b", 2), 0),
-    "the last key within the limit was set": (("put", "b", 9), 2),
+    "a key in the range was updated": (("put", "b", 9), 0),
+    "a key was inserted into the range": (("put", "bb", 9), 0),
+    "a key in the range was deleted": (("delete", "b", None), 0),
+    "a key was rewritten with the same value": (("put", "b", 2), 0),
+    "the last key within the limit was updated": (("put", "b", 9), 2),
 }
 HARMLESS = {
-    "nothing happened": (None, 0),
-    "a key at the end of the range was set": (("put", "d", 9), 0),
-    "a key before the range was set": (("put", "Z", 9), 0),
-    "a key beyond the limit was set": (("put", "c", 9), 2),
-    "a key came beyond the limit": (("put", "bb", 9), 2),
+    "no concurrent write": (None, 0),
+    "the key at the exclusive end was updated": (("put", "d", 9), 0),
+    "a key before the range was updated": (("put", "Z", 9), 0),
+    "a key beyond the limit was updated": (("put", "c", 9), 2),
+    "a key was inserted beyond the limit": (("put", "bb", 9), 2),
 }
 
 
 @pytest.mark.parametrize("case", [*CONFLICTS, *HARMLESS])
-def test_a_commit_minds_all_that_its_scan_saw_and_no_more(case, address):
+def test_commit_conflicts_only_with_writes_to_the_scanned_range(case, address):
     concurrent_write, limit = {**CONFLICTS, **HARMLESS}[case]
 
     async def main():
         member = await connect(address)
-        # Keys of another client, right before and after the session's own.
+        # Another client's keys, which sort just before and after the session's prefix.
         other_session = KvSession(member, serializable=False)
         for key in ("run", "run:", "run;a"):
             await other_session.put(key, "not ours")
@@ -91,7 +91,7 @@ def test_a_commit_minds_all_that_its_scan_saw_and_no_more(case, address):
     asyncio.run(main())
 
 
-def test_a_transaction_reads_what_it_wrote(address):
+def test_transaction_reads_its_own_writes(address):
     async def main():
         member = await connect(address)
         session = TxnSession(member, "own:")
@@ -118,11 +118,11 @@ def test_a_transaction_reads_what_it_wrote(address):
 
 
 @pytest.mark.deep
-def test_a_write_for_which_there_is_no_space_may_have_been_done(tmp_path):
-    """The reason why that error is not definite, although it sounds so.
+def test_write_that_exceeds_the_quota_may_still_be_applied(tmp_path):
+    """This is why "database space exceeded" is not a definite failure.
 
-    Only writes in flight while the space runs out are both refused and done.  A server that had none in
-    flight then shows nothing, so another one is tried.
+    Only writes that are in flight when the space runs out are both rejected and applied. A server
+    may have no such write, so the test tries several servers.
     """
 
     async def refused_and_stored(address):
@@ -155,16 +155,18 @@ def test_a_write_for_which_there_is_no_space_may_have_been_done(tmp_path):
     assert stored
 
 
-def test_a_member_too_old_to_compare_ranges_is_refused():
+def test_member_too_old_to_compare_ranges_is_rejected():
     class Old:
         async def ask(self, request, *, leaderless):
             return pb.StatusResponse(version="3.2.32")
 
-    with pytest.raises(HostError, match=r"n1 runs etcd 3\.2\.32; the test needs 3\.3 or newer"):
+    with pytest.raises(
+        HostError, match=r"n1 runs etcd 3\.2\.32, but splitbrain requires 3\.3 or later"
+    ):
         asyncio.run(status_of(Old(), "n1"))
 
 
-def test_a_stale_read_is_explained_by_the_version_that_runs(address):
+def test_stale_read_is_explained_by_a_known_bug_of_the_version(address):
     class Cluster(Sessions):
         test = TestSpec(workload="register", nodes=("n1", "n2"), nemesis=("pause",))
 
@@ -190,7 +192,7 @@ def test_a_stale_read_is_explained_by_the_version_that_runs(address):
     assert Etcd().explain(spec, "stale-read") == ""
 
 
-def test_a_lock_lasts_as_long_as_somebody_renews_its_lease(address):
+def test_lock_is_held_while_its_lease_is_renewed(address):
     async def main():
         first, second = [
             LockSession(await connect(address), timeout_s=2, lease_s=2) for _ in range(2)
@@ -200,7 +202,7 @@ def test_a_lock_lasts_as_long_as_somebody_renews_its_lease(address):
         while asyncio.get_running_loop().time() < deadline:
             with pytest.raises(Definite, match="lock-held"):
                 await second.acquire("x")
-        await first.close()  # like a client that crashes, without releasing the lock
+        await first.close()  # abandons the lock, like a crashed client
         for _ in range(20):
             with contextlib.suppress(Definite):
                 await second.acquire("x")

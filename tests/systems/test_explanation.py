@@ -1,4 +1,4 @@
-"""A system explains an anomaly by its settings as the servers know them, if it asks for those."""
+"""``System.explain`` receives the servers' settings only if it has a parameter for them."""
 
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import explanation_of as explained
@@ -16,7 +16,7 @@ class BySettings:
         return "" if settings is None else f"{kind}: durable is {settings['durable']}"
 
 
-def test_a_system_is_given_what_it_asks_for():
+def test_explain_receives_settings_only_if_it_accepts_them():
     settings = {"durable": "off"}
     assert explained(ByOptions(), SPEC, "lost-write", settings) == "lost-write: durable is on"
     assert explained(BySettings(), SPEC, "lost-write", settings) == "lost-write: durable is off"

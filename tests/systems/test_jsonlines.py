@@ -1,4 +1,4 @@
-"""Messages as lines of JSON, and the vocabulary ``kv`` by them."""
+"""Tests of the JSON-lines protocol, and of the ``kv`` session that uses it."""
 
 import asyncio
 
@@ -26,7 +26,7 @@ CALLS = st.one_of(
 
 
 def node(state, body):
-    """The reply of a store that follows the protocol, and returns the value that refused a ``cas``."""
+    """Reply like a correct store that includes the current value in a failed ``cas``."""
     key, kind = body["key"], body["type"]
     if kind == "write" or (
         kind == "cas" and key not in state and body.get("create_if_not_exists")
@@ -46,12 +46,12 @@ def node(state, body):
 async def outcome(call):
     try:
         return await call
-    except Definite as refusal:
-        return refusal.code, refusal.observed
+    except Definite as rejection:
+        return rejection.code, rejection.observed
 
 
 @given(st.lists(CALLS, max_size=12))
-def test_a_session_means_what_the_vocabulary_says(calls):
+def test_session_behaves_like_a_register(calls):
     stored = {}
 
     async def ask(body):
@@ -73,23 +73,23 @@ def test_a_session_means_what_the_vocabulary_says(calls):
     asyncio.run(run_calls())
 
 
-def test_only_what_the_protocol_calls_definite_is_certain():
+def test_only_the_protocols_definite_codes_are_definite():
     for code in (*range(-1, 2000), None, "11", 11.0, True):
         is_definite = type(code) is int and code in {1, 10, 11, 12, 14, 20, 21, 22, 30}
         assert isinstance(error_of({"type": "error", "code": code}), Definite) == is_definite
 
 
-def test_a_refused_comparison_that_tells_nothing_is_no_observation():
+def test_failed_cas_without_a_value_has_no_observation():
     assert error_of({"code": 22, "text": "expected 0"}).observed is UNTOLD
 
 
 @pytest.mark.parametrize("answer", [{"type": "write_ok"}, {"type": "read_ok"}])
-def test_an_answer_that_lacks_what_was_asked_for_is_no_absent_key(answer):
+def test_malformed_read_reply_is_not_treated_as_an_absent_key(answer):
     async def ask(_):
         return answer
 
     with pytest.raises(
-        HarnessError, match=r"read was answered by .*; it needs read_ok with 'value'"
+        HarnessError, match=r"invalid reply to read: expected read_ok with 'value', got .*"
     ):
         asyncio.run(KvByMessages(ask).get("x"))
 
@@ -97,17 +97,17 @@ def test_an_answer_that_lacks_what_was_asked_for_is_no_absent_key(answer):
 @pytest.mark.parametrize(
     ("line", "problem"),
     [
-        (b"Connected to 127.0.0.1:1\n", "'Connected to 127.0.0.1:1' is no message"),
-        (b"\xff\n", "is no message"),
+        (b"Connected to 127.0.0.1:1\n", "'Connected to 127.0.0.1:1' is not a valid message"),
+        (b"\xff\n", "is not a valid message"),
         (b'{"src": "n1", "dest": "c1"}\n', "`body`"),
         (b'{"src": "n1", "dest": "c1", "body": {}}\n', 'no "type"'),
         (
             b'{"src": "n1", "dest": "c1", "body": {"type": "a", "in_reply_to": "1"}}',
             "in_reply_to",
         ),
-        (b"x" * 900, "xxx... *' is no message"),
+        (b"x" * 900, "xxx... *' is not a valid message"),
     ],
 )
-def test_a_line_that_is_no_message_is_shown(line, problem):
+def test_invalid_line_is_quoted_in_the_error(line, problem):
     with pytest.raises(NotAMessage, match=problem):
         decode(line)

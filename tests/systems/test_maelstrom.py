@@ -1,4 +1,4 @@
-"""Nodes that speak JSON lines: real ones under real faults, and the services that they may use."""
+"""Tests of Maelstrom nodes as real processes under faults, and of the services that they use."""
 
 from __future__ import annotations
 
@@ -33,24 +33,24 @@ ROOT = Path(__file__).parents[2]
 
 PROXY = """
 import itertools, json, sys
-asked, numbers = {}, itertools.count(1)
-def say(dest, **body):
+pending, numbers = {}, itertools.count(1)
+def send(dest, **body):
     print(json.dumps({"src": me, "dest": dest, "body": body}), flush=True)
 for line in sys.stdin:
     message = json.loads(line)
     body = message["body"]
     if body["type"] == "init":
         me = body["node_id"]
-        say(message["src"], type="init_ok", in_reply_to=body["msg_id"])
+        send(message["src"], type="init_ok", in_reply_to=body["msg_id"])
     elif "in_reply_to" in body:
-        client, number = asked.pop(body["in_reply_to"])
-        say(client, **{**body, "in_reply_to": number})
+        client, number = pending.pop(body["in_reply_to"])
+        send(client, **{**body, "in_reply_to": number})
     else:
         number = next(numbers)
-        asked[number] = message["src"], body["msg_id"]
-        say(sys.argv[1], **{**body, "msg_id": number})
+        pending[number] = message["src"], body["msg_id"]
+        send(sys.argv[1], **{**body, "msg_id": number})
 """
-"""A node that forwards all requests to the service in its arguments."""
+"""A node that forwards all requests to the service named by its first argument."""
 
 CHATTER = "print('Listening'); input()"
 
@@ -86,7 +86,7 @@ def broadcast(directory: Path) -> str:
 
 @pytest.mark.processes
 @pytest.mark.parametrize(("flag", "verdict"), [("", VALID), (" -once", INVALID)])
-def test_what_a_partition_swallows_must_be_sent_again(
+def test_broadcast_must_resend_messages_dropped_by_a_partition(
     flag: str, verdict: str, tmp_path: Path, tmp_path_factory: pytest.TempPathFactory
 ) -> None:
     links = [["n1", "n2"], ["n2", "n1"], ["n1", "n3"], ["n3", "n1"]]
@@ -97,7 +97,7 @@ def test_what_a_partition_swallows_must_be_sent_again(
         for action, time_ns in (("start", 500_000_000), ("stop", 2_300_000_000))
     ]
     program = broadcast(tmp_path_factory.getbasetemp()) + flag
-    for seed in (1, 2, 3):  # on a busy machine nothing may be sent while the links are cut
+    for seed in (1, 2, 3):  # a busy machine may send nothing during the partition
         store = tmp_path / str(seed)
         store.mkdir()
         result = run(
@@ -113,7 +113,7 @@ def test_what_a_partition_swallows_must_be_sent_again(
 
 @pytest.mark.processes
 @pytest.mark.parametrize(("service", "verdict"), [("lin-kv", VALID), ("seq-kv", INVALID)])
-def test_nodes_are_as_good_as_the_service_that_they_use(
+def test_proxy_nodes_have_the_consistency_of_their_service(
     service: str, verdict: str, tmp_path: Path
 ) -> None:
     result = run(tmp_path, "lin-kv", python(PROXY, service))
@@ -124,18 +124,18 @@ def test_nodes_are_as_good_as_the_service_that_they_use(
 
 
 @pytest.mark.processes
-def test_a_service_does_not_answer_what_it_does_not_know(tmp_path: Path) -> None:
+def test_service_drops_unsupported_requests(tmp_path: Path) -> None:
     options = {"op-timeout": 0.3, "recovery-seconds": 0.1}
     settings: dict[str, Any] = {"nodes": ("n1",), "time_limit_s": 0.5, "options": options}
     result = run(tmp_path, "echo", python(PROXY, "lin-kv"), **settings)
     assert result.verdict == UNKNOWN
     (log,) = tmp_path.rglob("n1.log")
-    assert "lin-kv answers only read, write, cas" in log.read_text()
+    assert "lin-kv supports only read, write, cas" in log.read_text()
 
 
 @pytest.mark.processes
-def test_a_program_that_prints_something_else_is_told(tmp_path: Path) -> None:
-    with pytest.raises((HarnessError, NodeFailed), match=r"'Listening'.*no JSON object"):
+def test_non_json_output_is_reported(tmp_path: Path) -> None:
+    with pytest.raises((HarnessError, NodeFailed), match=r"'Listening'.*not a JSON object"):
         run(tmp_path, "echo", python(CHATTER), nodes=("n1",))
 
 
@@ -158,7 +158,7 @@ REQUESTS = st.lists(
 
 
 def in_some_order(exchanges: dict[str, list[tuple[Any, Any]]], state: str = "{}") -> bool:
-    """Whether one store can have given these replies, in some order that keeps that of each node."""
+    """Whether a single store could give these replies in an order that preserves each node's."""
     if not any(exchanges.values()):
         return True
     for node, ((body, answer), *remaining) in (
@@ -176,7 +176,7 @@ def in_some_order(exchanges: dict[str, list[tuple[Any, Any]]], state: str = "{}"
 
 
 @given(REQUESTS, st.integers(0, 1000))
-def test_seq_kv_is_sequential(requests: list[tuple[str, Any]], seed: int) -> None:
+def test_seq_kv_is_sequentially_consistent(requests: list[tuple[str, Any]], seed: int) -> None:
     store = services(Random(seed))["seq-kv"]
     exchanges: dict[str, list[tuple[Any, Any]]] = {"n1": [], "n2": []}
     for node, body in requests:
@@ -184,8 +184,8 @@ def test_seq_kv_is_sequential(requests: list[tuple[str, Any]], seed: int) -> Non
     assert in_some_order(exchanges)
 
 
-def test_seq_kv_may_do_in_the_past_what_changes_nothing() -> None:
-    """The example of Maelstrom's own documentation."""
+def test_seq_kv_may_apply_a_no_op_write_to_an_old_state() -> None:
+    """This is the example from Maelstrom's documentation."""
     write = {"type": "write", "key": "x", "value": 1}
     swap = {"type": "cas", "key": "x", "from": 1, "to": 2}
     final_values = set()
@@ -193,13 +193,13 @@ def test_seq_kv_may_do_in_the_past_what_changes_nothing() -> None:
         store = services(Random(seed))["seq-kv"]
         store.answer("n1", write)
         while store.answer("n2", swap)["type"] == "error":
-            pass  # answered from a state without the key
+            pass  # served from a state without the key
         store.answer("n1", write)
         final_values.add(store.answer("n2", {"type": "read", "key": "x"})["value"])
     assert final_values == {1, 2}
 
 
-def test_services_differ_as_those_of_maelstrom() -> None:
+def test_services_behave_like_those_of_maelstrom() -> None:
     create = {"type": "cas", "key": "x", "from": 0, "to": 1, "create_if_not_exists": True}
     stores = services(Random(1))
     answers = {
@@ -210,7 +210,7 @@ def test_services_differ_as_those_of_maelstrom() -> None:
     assert [stores["lin-tso"].answer("n1", {"type": "ts"})["ts"] for _ in range(3)] == [0, 1, 2]
 
 
-def test_lww_kv_forgets_all_but_the_last_write_in_the_end() -> None:
+def test_lww_kv_converges_to_one_value() -> None:
     store = services(Random(3))["lww-kv"]
     read = {"type": "read", "key": "x"}
     for value in range(20):
@@ -222,7 +222,7 @@ def test_lww_kv_forgets_all_but_the_last_write_in_the_end() -> None:
     assert len(early_values) > 1 == len(late_values)
 
 
-def test_files_of_the_command_are_carried_to_other_machines(tmp_path: Path) -> None:
+def test_program_files_are_copied_to_remote_nodes(tmp_path: Path) -> None:
     script = tmp_path / "node.py"
     script.write_text("pass")
     node: Any = SimpleNamespace(

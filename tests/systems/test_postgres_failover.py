@@ -1,4 +1,4 @@
-"""Which PostgreSQL server is the primary: decisions on servers that are lists, under random faults."""
+"""Tests of the PostgreSQL failover logic against modeled servers under random faults."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ TICK_S = 0.5
 
 
 class Server:
-    """One server, and the orders that it has yet to execute."""
+    """A modeled server, and its pending orders."""
 
     def __init__(self) -> None:
         self.log: list[int] = []
@@ -36,8 +36,8 @@ class Server:
         self.pending: list[Step] = []
 
 
-class RunContext:
-    """Servers that stream to each other where links let them, and clients that write to any."""
+class Simulation:
+    """Modeled servers that stream over the links that are up, and clients that write to any of them."""
 
     def __init__(self, count: int, synchronous: bool, seed: int) -> None:
         self.random = random.Random(seed)
@@ -56,13 +56,14 @@ class RunContext:
     def give_orders(self, steps: Any) -> None:
         for name, step in steps.items():
             if isinstance(step, Copy):
-                self.servers[name].order = step  # a file: also one that is down finds it
+                # A file, so it also reaches a server that is down
+                self.servers[name].order = step
                 self.servers[name].pending.clear()
             else:
                 self.servers[name].pending = [step]
 
-    def happens(self, share: float) -> bool:
-        return self.fault_free or self.random.random() < share
+    def happens(self, probability: float) -> bool:
+        return self.fault_free or self.random.random() < probability
 
     def is_connected(self, name: str, other: str) -> bool:
         both_up = self.servers[name].up and self.servers[other].up
@@ -102,7 +103,7 @@ class RunContext:
         server.pending.clear()
 
     def write(self, name: str) -> None:
-        """By a client of that server, which need not know that another leads."""
+        """Write to this server, even if another one has become the primary."""
         server = self.servers[name]
         if not server.up or server.standby or server.copy < 0:
             return
@@ -113,7 +114,7 @@ class RunContext:
                 standby.log = list(server.log)
         replicas = sum(standby.log == server.log for standby in self.standbys(name))
         if not self.group.synchronous or replicas >= self.group.standbys_needed:
-            # The log with an acknowledged commit has all commits that were acknowledged earlier.
+            # A log that acknowledges a commit must contain all earlier acknowledged commits.
             self.has_lost_commit |= not set(self.acknowledged) <= set(server.log)
             self.acknowledged.append(self.last_written)
 
@@ -143,7 +144,7 @@ class RunContext:
         self.give_orders(steps)
 
     def change_faults(self) -> None:
-        """Pause, cut, kill or heal something."""
+        """Inject a random pause, partition or kill, or heal all faults."""
         name, other = self.random.sample(self.group.nodes, 2)
         server, link = self.servers[name], frozenset((name, other))
         fault = self.random.randrange(5)
@@ -153,7 +154,7 @@ class RunContext:
             self.cut ^= {link}
         elif fault == 2:
             self.cut = {frozenset((name, node)) for node in self.group.nodes if node != name}
-        elif fault == 3:  # killed and started again: a primary comes back as a standby
+        elif fault == 3:  # kill and restart: a primary comes back as a standby
             server.standby = True
         else:
             self.heal()
@@ -169,31 +170,31 @@ class RunContext:
         return not leader.standby and streaming == len(self.servers) - 1
 
 
-def run_with_faults(count: int, seed: int, *, synchronous: bool) -> RunContext:
-    world = RunContext(count, synchronous, seed)
-    while not world.all_stream():
-        world.tick()
+def run_with_faults(count: int, seed: int, *, synchronous: bool) -> Simulation:
+    simulation = Simulation(count, synchronous, seed)
+    while not simulation.all_stream():
+        simulation.tick()
     for _ in range(150):
-        world.tick()
-        if world.random.random() < 0.15:
-            world.change_faults()
-    world.heal()
-    world.fault_free = True
+        simulation.tick()
+        if simulation.random.random() < 0.15:
+            simulation.change_faults()
+    simulation.heal()
+    simulation.fault_free = True
     for _ in range(40):
-        world.tick()
-    return world
+        simulation.tick()
+    return simulation
 
 
 @pytest.mark.parametrize("count", [2, 3, 4, 5])
-def test_no_acknowledged_commit_is_ever_missing_and_all_come_back(count: int) -> None:
+def test_synchronous_failover_loses_no_commit_and_all_servers_rejoin(count: int) -> None:
     for seed in range(40):
-        world = run_with_faults(count, seed, synchronous=True)
-        assert not world.has_lost_commit, seed
-        assert world.all_stream(), seed
-        assert len(world.acknowledged) > 20, seed
+        simulation = run_with_faults(count, seed, synchronous=True)
+        assert not simulation.has_lost_commit, seed
+        assert simulation.all_stream(), seed
+        assert len(simulation.acknowledged) > 20, seed
 
 
-def test_without_synchronous_standbys_commits_are_missing() -> None:
+def test_asynchronous_failover_loses_commits() -> None:
     assert any(
         run_with_faults(3, seed, synchronous=False).has_lost_commit for seed in range(60)
     )

@@ -1,4 +1,4 @@
-"""Systems that run one program on each node: sessions in threads, readiness, and refusals."""
+"""Tests of ``ProgramSystem``: client threads, readiness and validation."""
 
 from __future__ import annotations
 
@@ -39,17 +39,17 @@ from tests.runs import run_info
 
 
 class Blocking:
-    """A session whose calls block until all sessions are in one."""
+    """A client whose ``get`` blocks until all three clients have called it."""
 
     together = threading.Barrier(3, timeout=10)
 
     def __init__(self, address: str, timeout_s: float) -> None:
-        self.maker_thread = threading.get_ident()
+        self.creator_thread = threading.get_ident()
         self.address, self.timeout_s = address, timeout_s
 
     def get(self, key: str) -> Any:
         self.together.wait()
-        return self.maker_thread, threading.get_ident(), self.address, self.timeout_s
+        return self.creator_thread, threading.get_ident(), self.address, self.timeout_s
 
     def put(self, key: str, value: Any) -> None:
         raise Definite("refused", key)
@@ -75,11 +75,11 @@ class Store(ProgramSystem):
 def run(system: ProgramSystem, directory: Path, body: Any) -> None:
     """Start the system on three nodes, and pass the running system to ``body``."""
     spec = TestSpec(workload="none", nodes=("n1", "n2", "n3"))
-    site = run_info(spec, directory, label=f"test-{directory.parent.name}")
+    info = run_info(spec, directory, label=f"test-{directory.parent.name}")
     substrate = LocalSubstrate()
 
     async def main() -> None:
-        testbed = await substrate.open(site)
+        testbed = await substrate.open(info)
         try:
             running = await system.start(spec, testbed, Random(1), None)  # type: ignore[arg-type]
             await body(running, testbed)
@@ -96,19 +96,22 @@ def state_home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.processes
-def test_blocking_sessions_have_a_thread_each(tmp_path: Path) -> None:
+def test_each_blocking_session_has_its_own_thread(tmp_path: Path) -> None:
     async def body(running: Any, testbed: Any) -> None:
         await running.ready()
         sessions = [await running.kv(node) for node in testbed.nodes]
         results = await asyncio.gather(*(session.get("k") for session in sessions))
         assert (
-            len({maker_thread for maker_thread, _, _, _ in results} | {threading.get_ident()})
+            len(
+                {creator_thread for creator_thread, _, _, _ in results}
+                | {threading.get_ident()}
+            )
             == 4
         )
-        for (maker_thread, caller_thread, address, timeout_s), node in zip(
+        for (creator_thread, caller_thread, address, timeout_s), node in zip(
             results, testbed.nodes, strict=True
         ):
-            assert (maker_thread, address, timeout_s) == (
+            assert (creator_thread, address, timeout_s) == (
                 caller_thread,
                 testbed.client_address(node),
                 1.4,
@@ -124,7 +127,7 @@ def test_blocking_sessions_have_a_thread_each(tmp_path: Path) -> None:
 
 
 @pytest.mark.processes
-def test_asynchronous_sessions_stay_on_the_loop(tmp_path: Path) -> None:
+def test_asynchronous_sessions_run_on_the_event_loop(tmp_path: Path) -> None:
     class Other(Store):
         client = Asynchronous
 
@@ -135,14 +138,14 @@ def test_asynchronous_sessions_stay_on_the_loop(tmp_path: Path) -> None:
 
 
 class Everything:
-    """A blocking session of every vocabulary, in memory."""
+    """A blocking in-memory client that supports every vocabulary."""
 
     def __init__(self, address: str, timeout_s: float) -> None:
-        self.maker_thread = threading.get_ident()
+        self.creator_thread = threading.get_ident()
         self.values: dict[str, Any] = {}
 
     def get(self, key: str) -> Any:
-        assert threading.get_ident() == self.maker_thread
+        assert threading.get_ident() == self.creator_thread
         return self.values.get(key)
 
     def put(self, key: str, value: Any) -> None:
@@ -163,14 +166,14 @@ class Everything:
         return self.values.pop(queue, [])
 
 
-class Shelf(Store):
+class MultiVocabularyStore(Store):
     vocabularies = frozenset({"kv", "txn", "queue", "chat"})
     client = Everything
 
 
 @pytest.mark.processes
-def test_a_class_opens_the_vocabularies_that_it_declares(tmp_path: Path) -> None:
-    class Apart(Shelf):
+def test_system_opens_sessions_for_its_declared_vocabularies(tmp_path: Path) -> None:
+    class SeparateClients(MultiVocabularyStore):
         client = MappingProxyType({"kv": Asynchronous, "queue": Everything})
 
     async def body(running: Any, testbed: Any) -> None:
@@ -187,31 +190,35 @@ def test_a_class_opens_the_vocabularies_that_it_declares(tmp_path: Path) -> None
         assert [await txn.transact(increment, None, None) for _ in range(2)] == [1, 2]
         assert not hasattr(running, "lock")
 
-    async def apart(running: Any, testbed: Any) -> None:
+    async def separate_body(running: Any, testbed: Any) -> None:
         assert await (await running.kv("n1")).get("k") == threading.get_ident()
         assert await (await running.queue("n1")).drain("q") == []
 
-    run(Shelf(), tmp_path / "run", body)
-    run(Apart(), tmp_path / "apart", apart)
+    run(MultiVocabularyStore(), tmp_path / "run", body)
+    run(SeparateClients(), tmp_path / "apart", separate_body)
 
 
-def test_a_client_without_a_method_is_refused_before_the_start() -> None:
+def test_client_with_a_missing_method_is_rejected_before_the_run() -> None:
     builtin = catalog.builtin()
 
-    def refusal(workload: str, **parts: Any) -> str:
-        system = type("Half", (Shelf,), parts)
+    def rejection(workload: str, **parts: Any) -> str:
+        system = type("Half", (MultiVocabularyStore,), parts)
         names = msgspec.structs.replace(builtin, systems={"half": system})
         with pytest.raises(RequestError) as error:
             resolve(TestSpec(workload=workload, system="half"), names)
         return str(error.value)
 
-    assert "'cas-register' calls cas of a client, which Everything (" in refusal("cas-register")
-    assert "'queue' calls enqueue of a client" in refusal("queue", client=Blocking)
-    assert "'append' calls whole or transact" in refusal("append", client=Blocking)
-    assert "has no client for it" in refusal("queue", client={"kv": Everything})
+    assert "'cas-register' calls the client method cas, which Everything (" in rejection(
+        "cas-register"
+    )
+    assert "'queue' calls the client method enqueue" in rejection("queue", client=Blocking)
+    assert "'append' calls the client method whole or transact" in rejection(
+        "append", client=Blocking
+    )
+    assert "has no client for it" in rejection("queue", client={"kv": Everything})
 
 
-def test_a_client_lives_until_nobody_knows_what_became_of_an_operation(tmp_path: Path) -> None:
+def test_client_is_replaced_after_an_unknown_outcome(tmp_path: Path) -> None:
     calls: list[str] = []
 
     class RecordingClient:
@@ -221,7 +228,7 @@ def test_a_client_lives_until_nobody_knows_what_became_of_an_operation(tmp_path:
             calls.append("made")
             if RecordingClient.fails:
                 RecordingClient.fails -= 1
-                raise OSError("nobody there")
+                raise OSError("connection refused")
 
         def get(self, key: str) -> str:
             calls.append(key)
@@ -238,7 +245,7 @@ def test_a_client_lives_until_nobody_knows_what_became_of_an_operation(tmp_path:
 
         def close(self) -> None:
             calls.append("closed")
-            raise ValueError("of no interest")
+            raise ValueError("must be ignored")
 
     class RecordedStore(Store):
         client = RecordingClient
@@ -271,9 +278,9 @@ def test_a_client_lives_until_nobody_knows_what_became_of_an_operation(tmp_path:
     ]  # fmt: skip
 
 
-def test_another_version_with_the_same_value_refuses_no_cas() -> None:
+def test_cas_retries_if_only_the_version_changed() -> None:
     class Busy(Versioned):
-        """Another client writes the same value again after each of the first reads."""
+        """A store in which another client rewrites the same value after each of the first reads."""
 
         value, version, other_writes = "a", 1, 3
 
@@ -291,15 +298,15 @@ def test_another_version_with_the_same_value_refuses_no_cas() -> None:
     busy = Busy()
     busy.cas("k", "a", "b")
     assert busy.get("k") == "b"
-    with pytest.raises(Definite, match="cas-mismatch") as refusal:
+    with pytest.raises(Definite, match="cas-mismatch") as rejection:
         busy.cas("k", "a", "c")
-    assert refusal.value.observed == "b"
+    assert rejection.value.observed == "b"
     busy.other_writes = 100
     with pytest.raises(Definite, match="contended"):
         busy.cas("k", "b", "c")
 
 
-def test_a_client_that_never_returns_does_not_keep_the_program_from_ending() -> None:
+def test_hung_client_does_not_keep_the_process_alive() -> None:
     text = """
 import asyncio, threading
 from splitbrain.systems.program import session_of
@@ -317,7 +324,7 @@ asyncio.run(main())
 
 
 @pytest.mark.processes
-def test_a_program_that_ends_at_once_is_told(tmp_path: Path) -> None:
+def test_program_that_exits_during_startup_is_reported(tmp_path: Path) -> None:
     class Broken(Store):
         command = "import time; time.sleep(0.5); print({0!r}, {1!r}); raise SystemExit(7)"
 
@@ -329,8 +336,8 @@ def test_a_program_that_ends_at_once_is_told(tmp_path: Path) -> None:
 
 
 @pytest.mark.processes
-def test_links_that_no_program_has_dialled_are_known(tmp_path: Path) -> None:
-    """Probes use these links, too, but do not count as connections of the program."""
+def test_links_that_no_program_has_used_are_reported(tmp_path: Path) -> None:
+    """Probes also use these links, but do not count as connections of the program."""
     links = (("n1", "n2"), ("n2", "n1"), ("n2", "n3"))
 
     async def body(running: Any, testbed: Any) -> None:
@@ -351,16 +358,19 @@ def test_links_that_no_program_has_dialled_are_known(tmp_path: Path) -> None:
     run(Store(), tmp_path / "run", body)
 
 
-def test_faults_that_need_a_control_socket_are_refused_before_the_start() -> None:
+def test_clock_faults_are_rejected_before_the_run() -> None:
     names = catalog.builtin()
     tables = {**names.systems, "store": Store}
     names = splitbrain.runner.catalog.msgspec.structs.replace(names, systems=tables)
     spec = TestSpec(workload="register", system="store", nemesis=("partition", "clock"))
-    with pytest.raises(Unsupported, match=r"'clock' on store.*leave it out"):
+    with pytest.raises(
+        Unsupported,
+        match=r"'clock' is not supported for store.*Remove the fault from --nemesis",
+    ):
         resolve(spec, names)
     scheduled = ScheduledFault(time_ns=1, f="start-clock-jump", targets=("n1",))
     spec = TestSpec(workload="register", system="store", schedule=(scheduled,))
-    with pytest.raises(Unsupported, match="'clock-jump' on store"):
+    with pytest.raises(Unsupported, match="'clock-jump' is not supported for store"):
         resolve(spec, names)
     faults = inside_model(TestSpec(workload="register", system="store"), names)
     assert faults == ("partition", "kill", "pause", "network")
@@ -369,7 +379,7 @@ def test_faults_that_need_a_control_socket_are_refused_before_the_start() -> Non
 
 
 @pytest.mark.parametrize("fault", ["power", "disk-slow", "disk-error", "disk-full"])
-def test_a_fault_of_disks_is_refused_where_none_can_be_mounted(fault: str, monkeypatch) -> None:
+def test_disk_faults_are_rejected_without_fuse_mounts(fault: str, monkeypatch) -> None:
     names = catalog.builtin()
     names = msgspec.structs.replace(names, systems={**names.systems, "store": Store})
     spec = TestSpec(workload="register", system="store", nemesis=(fault,))
@@ -381,14 +391,14 @@ def test_a_fault_of_disks_is_refused_where_none_can_be_mounted(fault: str, monke
 
 
 @pytest.mark.parametrize("missing", ["program", "client"])
-def test_a_system_that_lacks_a_part_is_refused(missing: str) -> None:
+def test_system_without_program_or_client_is_rejected(missing: str) -> None:
     parts = {"name": "half", "program": Store.program, "client": Blocking}
     half = type("Half", (ProgramSystem,), {k: v for k, v in parts.items() if k != missing})
-    with pytest.raises(RequestError, match="'half' needs a method program"):
+    with pytest.raises(RequestError, match="'half' must define the method program"):
         half().validate(TestSpec(workload="register"))
 
 
 @pytest.mark.parametrize("shares", [{}, {"read": 0}, {"read": 1, "append": 2}])
-def test_kv_ops_refuse_what_clients_cannot_do(shares: dict[str, int]) -> None:
+def test_kv_ops_rejects_invalid_weights(shares: dict[str, int]) -> None:
     with pytest.raises(RequestError, match="give shares of read, write, cas, delete"):
         kv_ops(**shares)

@@ -1,4 +1,4 @@
-"""Clients of Redis and Valkey against a server: what errors mean, and what transactions see."""
+"""Tests of the Redis client against real servers: error classification and transactions."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from splitbrain.systems.redis import Redis, node
 
 pytest.importorskip("redis", reason="pip install 'splitbrain[redis]'")
 
-from splitbrain.systems.redis.connection import Line, connected, settings_of
+from splitbrain.systems.redis.connection import ReconnectingConnection, connected, settings_of
 from splitbrain.systems.redis.session import KvSession, TxnSession
 
 pytestmark = pytest.mark.processes
@@ -43,27 +43,29 @@ def free_address() -> str:
 class Server:
     def __init__(self, program: str, data: Any, config: Any) -> None:
         self.address = free_address()
-        places = {"n1": node.Place(server=self.address)}
-        for name, text in node.files("n1", places, {}, password=PASSWORD, failover_s=1).items():
+        addresses = {"n1": node.NodeAddresses(server=self.address)}
+        for name, text in node.files(
+            "n1", addresses, {}, password=PASSWORD, failover_s=1
+        ).items():
             (config / name).write_bytes(text)
         argv = node.argv(program, str(data), str(config))
         self.process = subprocess.Popen(argv, stdout=subprocess.DEVNULL)
-        self.lines: list[Line] = []
+        self.connections: list[ReconnectingConnection] = []
 
-    def line(
+    def connect(
         self, timeout_s: float = 5.0, password: str = PASSWORD, username: str = ""
-    ) -> Line:
+    ) -> ReconnectingConnection:
         connect = partial(connected, self.address, password=password, username=username)
-        self.lines.append(Line(connect, timeout_s))
-        return self.lines[-1]
+        self.connections.append(ReconnectingConnection(connect, timeout_s))
+        return self.connections[-1]
 
-    def play(self, scene: Any) -> None:
+    def run(self, scenario: Any) -> None:
         async def main() -> None:
             try:
-                await scene(self)
+                await scenario(self)
             finally:
-                while self.lines:
-                    await self.lines.pop().close()
+                while self.connections:
+                    await self.connections.pop().close()
 
         asyncio.run(main())
 
@@ -76,7 +78,7 @@ def server(request: Any, tmp_path_factory: pytest.TempPathFactory) -> Iterator[S
         request.param, *(tmp_path_factory.mktemp(name) for name in ("data", "config"))
     )
     try:
-        redis_server.play(await_server)
+        redis_server.run(await_server)
         yield redis_server
     finally:
         redis_server.process.kill()
@@ -86,11 +88,11 @@ def server(request: Any, tmp_path_factory: pytest.TempPathFactory) -> Iterator[S
 async def await_server(server: Server) -> None:
     for _ in range(100):
         try:
-            await server.line().ask("FLUSHALL")
+            await server.connect().ask("FLUSHALL")
         except Definite:
-            continue  # which it raises after a short pause
+            continue  # raised after a short pause
         return
-    pytest.fail("the server does not answer")
+    pytest.fail("the server did not start")
 
 
 async def error_code(call: Any) -> str:
@@ -99,15 +101,15 @@ async def error_code(call: Any) -> str:
     return f"{type(error.value).__name__} {error.value.code}"
 
 
-async def refusals(server: Server) -> None:
-    control, session = server.line(), KvSession(server.line())
+async def rejected_commands(server: Server) -> None:
+    control, session = server.connect(), KvSession(server.connect())
     replicate_itself = (
         "REPLICAOF",
         *server.address.split(":"),
-    )  # a replica that never gets a copy
+    )  # a replica that never completes its sync
     await session.put("x", 1)
 
-    async def check_refusal(
+    async def check_rejection(
         expected_code: str, undo: tuple[str, ...], *settings: tuple[str, ...]
     ) -> None:
         for setting in settings:
@@ -121,9 +123,9 @@ async def refusals(server: Server) -> None:
         ("CONFIG", "SET", "min-replicas-to-write", "1"),
         ("CONFIG", "SET", "maxmemory", "1"),
     )
-    await check_refusal("no-replicas", (*min_replicas[:3], "0"), min_replicas)
-    await check_refusal("no-resources", (*no_memory[:3], "0"), no_memory)
-    await check_refusal("read-only", ("REPLICAOF", "NO", "ONE"), replicate_itself)
+    await check_rejection("no-replicas", (*min_replicas[:3], "0"), min_replicas)
+    await check_rejection("no-resources", (*no_memory[:3], "0"), no_memory)
+    await check_rejection("read-only", ("REPLICAOF", "NO", "ONE"), replicate_itself)
     stale = ("CONFIG", "SET", "replica-serve-stale-data", "no")
     await control.ask(*stale)
     await control.ask(*replicate_itself)
@@ -132,7 +134,7 @@ async def refusals(server: Server) -> None:
     await control.ask(*stale[:3], "yes")
 
     await control.ask("CONFIG", "SET", "lua-time-limit", "1")
-    script = asyncio.ensure_future(server.line().ask("EVAL", "while true do end", "0"))
+    script = asyncio.ensure_future(server.connect().ask("EVAL", "while true do end", "0"))
     with contextlib.suppress(Definite):
         while not script.done():
             await session.get("x")
@@ -141,16 +143,17 @@ async def refusals(server: Server) -> None:
     await error_code(script)
     assert await session.get("x") == 1
     assert (
-        await error_code(KvSession(server.line(password="no")).get("x")) == "Definite no-login"
+        await error_code(KvSession(server.connect(password="no")).get("x"))
+        == "Definite no-login"
     )
 
 
-def test_a_refusal_changes_nothing(server: Server) -> None:
-    server.play(refusals)
+def test_rejected_commands_change_nothing(server: Server) -> None:
+    server.run(rejected_commands)
 
 
 async def values(server: Server) -> None:
-    control, session = server.line(), KvSession(server.line())
+    control, session = server.connect(), KvSession(server.connect())
     await session.delete("x")
     assert await session.get("x") is None
     for old, new in ((None, {"b": 1, "a": [2]}), ({"a": [2], "b": 1}, 3), (3, None), (None, 4)):
@@ -160,17 +163,17 @@ async def values(server: Server) -> None:
         with pytest.raises(Definite, match="cas-mismatch") as error:
             await session.cas("x", old, new)
         assert error.value.observed == 4
-    await control.ask("SET", "x", "no value of ours")
+    await control.ask("SET", "x", "not JSON")
     with pytest.raises(Undecodable):
         await session.get("x")
 
 
-def test_values_and_swaps(server: Server) -> None:
-    server.play(values)
+def test_values_round_trip_and_cas_reports_mismatches(server: Server) -> None:
+    server.run(values)
 
 
-async def lost_answers(server: Server) -> None:
-    session = KvSession(server.line(0.3))
+async def lost_replies(server: Server) -> None:
+    session = KvSession(server.connect(0.3))
     await session.put("x", 1)
     server.process.send_signal(signal.SIGSTOP)
     try:
@@ -179,19 +182,22 @@ async def lost_answers(server: Server) -> None:
     finally:
         server.process.send_signal(signal.SIGCONT)
     assert await session.get("x") == 2  # the server had received it
-    await server.line().ask("CLIENT", "KILL", "TYPE", "normal")
+    await server.connect().ask("CLIENT", "KILL", "TYPE", "normal")
     assert await error_code(session.put("x", 4)) == "Undetermined connection-lost"
     assert await session.get("x") == 2
 
 
-def test_what_was_sent_and_not_answered_is_open(server: Server) -> None:
-    server.play(lost_answers)
+def test_command_without_a_reply_has_an_unknown_outcome(server: Server) -> None:
+    server.run(lost_replies)
 
 
 async def transactions(server: Server) -> None:
-    """One is in the middle of its reads while another one commits."""
-    await server.line().ask("FLUSHALL")
-    session, other_session = TxnSession(server.line()), TxnSession(server.line())
+    """One transaction commits while another is between its reads and its commit."""
+    await server.connect().ask("FLUSHALL")
+    session, other_session = (
+        TxnSession(server.connect()),
+        TxnSession(server.connect()),
+    )
 
     async def interleave(reads: Any, writes: Any, later_writes: Any = None) -> Any:
         async def body(txn: Any) -> Any:
@@ -231,13 +237,13 @@ async def transactions(server: Server) -> None:
     assert await transact(session, read_own_writes) == [("b", 1), ("c", 1)]
 
 
-def test_a_transaction_holds_at_its_end_or_not_at_all(server: Server) -> None:
-    server.play(transactions)
+def test_transaction_commits_only_if_its_reads_are_unchanged(server: Server) -> None:
+    server.run(transactions)
 
 
-async def refused_transactions(server: Server) -> None:
-    """If the user may not run one of a transaction's commands, none of its writes is done."""
-    control, values = server.line(), KvSession(server.line())
+async def rejected_transactions(server: Server) -> None:
+    """If an ACL denies one of a transaction's commands, none of its writes is applied."""
+    control, values = server.connect(), KvSession(server.connect())
     await values.put("x", 1)
 
     async def write(txn: Any) -> None:
@@ -256,76 +262,78 @@ async def refused_transactions(server: Server) -> None:
         await control.ask(
             "ACL", "SETUSER", login[0], "on", login[1], "~*", "+@all", f"-{denied_command}"
         )
-        session = TxnSession(server.line(username=login[0]))
+        session = TxnSession(server.connect(username=login[0]))
         outcome = await error_code(transact(session, body))
         assert outcome.startswith("Definite"), f"{denied_command}: {outcome}"
         assert (await values.get("x"), await values.get("y")) == (1, None), denied_command
 
     await control.ask("CONFIG", "SET", "lua-time-limit", "1")
-    script = asyncio.ensure_future(server.line().ask("EVAL", "while true do end", "0"))
+    script = asyncio.ensure_future(server.connect().ask("EVAL", "while true do end", "0"))
     with contextlib.suppress(Definite):
         while not script.done():
             await values.get("x")
-    assert (await error_code(transact(TxnSession(server.line()), write))).startswith("Definite")
+    assert (await error_code(transact(TxnSession(server.connect()), write))).startswith(
+        "Definite"
+    )
     await control.ask("SCRIPT", "KILL")
     await error_code(script)
     assert (await values.get("x"), await values.get("y")) == (1, None)
 
 
-def test_a_transaction_that_is_refused_has_written_nothing(server: Server) -> None:
-    server.play(refused_transactions)
+def test_rejected_transaction_writes_nothing(server: Server) -> None:
+    server.run(rejected_transactions)
 
 
 async def interrupted(server: Server) -> None:
-    control, line = server.line(), server.line()
-    session = TxnSession(line)
+    control, connection = server.connect(), server.connect()
+    session = TxnSession(connection)
 
-    async def cut_off(txn: Any) -> None:
+    async def lose_connection(txn: Any) -> None:
         await txn.put("x", await txn.get("x"))
         await control.ask("SET", "x", "2")
-        await line.close()
+        await connection.close()
 
     await control.ask("SET", "x", "1")
-    transaction = transact(session, cut_off)
+    transaction = transact(session, lose_connection)
     assert (
         await error_code(transaction) == "Definite connection-lost"
     )  # a new connection would not have the watch
-    assert await KvSession(line).get("x") == 2
+    assert await KvSession(connection).get("x") == 2
 
 
-def test_a_transaction_does_not_outlive_its_connection(server: Server) -> None:
-    server.play(interrupted)
+def test_transaction_fails_if_its_connection_is_lost(server: Server) -> None:
+    server.run(interrupted)
 
 
 async def explained(server: Server) -> None:
-    control = server.line()
+    control = server.connect()
     spec = TestSpec(workload="set", options={"endpoints": "redis://h", "appendfsync": "no"})
 
-    async def explanation(line: Line, *changes: tuple[str, str]) -> str:
+    async def explanation(connection: ReconnectingConnection, *changes: tuple[str, str]) -> str:
         for change in changes:
             await control.ask("CONFIG", "SET", *change)
-        return Redis().explain(spec, "lost-write", await settings_of(line))
+        return Redis().explain(spec, "lost-write", await settings_of(connection))
 
     assert "appendfsync=everysec" in await explanation(control, ("appendfsync", "everysec"))
     assert await explanation(control, ("appendfsync", "always")) == ""
     assert "loses everything" in await explanation(control, ("appendonly", "no"))
-    assert "after its last snapshot" in await explanation(control, ("save", "60 1"))
+    assert "since its last snapshot" in await explanation(control, ("save", "60 1"))
     eviction = ("maxmemory", "1gb"), ("maxmemory-policy", "allkeys-lru")
     assert "(maxmemory-policy=allkeys-lru)" in await explanation(control, *eviction)
     login = ("silent", f">{PASSWORD}")
     await control.ask("ACL", "SETUSER", login[0], "on", login[1], "~*", "+@all", "-config")
-    assert await explanation(server.line(username=login[0])) == ""
+    assert await explanation(server.connect(username=login[0])) == ""
     assert Redis().explain(spec, "lost-write") == ""
     without_faults = TestSpec(workload="set", nodes=("n1",))
     assert Redis().explain(without_faults, "lost-write", {"appendonly": "no"}) == ""
 
 
-def test_only_what_the_server_says_explains_a_lost_write(server: Server) -> None:
-    server.play(explained)
+def test_lost_write_is_explained_only_by_the_servers_actual_settings(server: Server) -> None:
+    server.run(explained)
 
 
 @pytest.mark.skipif(shutil.which("redis-server") is None, reason="apt install redis-server")
-def test_a_server_ends_with_its_sentinel(tmp_path: Any) -> None:
+def test_server_stops_when_its_sentinel_exits(tmp_path: Any) -> None:
     data, config = tmp_path / "data", tmp_path / "config"
     data.mkdir()
     config.mkdir()
@@ -340,12 +348,12 @@ def test_a_server_ends_with_its_sentinel(tmp_path: Any) -> None:
         process.kill()
 
 
-def test_a_server_that_is_too_old_is_refused_by_its_version(tmp_path: Any) -> None:
+def test_server_that_is_too_old_is_rejected(tmp_path: Any) -> None:
     (tmp_path / "redis.conf").touch()
     program = tmp_path / "old-server"
     program.write_text("#!/bin/sh\necho Redis server v=4.0.14 sha=00000000:0 bits=64\n")
     program.chmod(0o755)
     argv = node.argv(str(program), str(tmp_path), str(tmp_path))
     result = subprocess.run(argv, capture_output=True, text=True)
-    message = "Redis server v=4.0.14 is too old: the test needs 5.0 or newer\n"
+    message = "Redis server v=4.0.14 is too old: splitbrain requires 5.0 or later\n"
     assert (result.returncode, result.stdout) == (1, message)

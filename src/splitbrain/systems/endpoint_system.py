@@ -15,7 +15,7 @@ from splitbrain.env.random import Random
 from splitbrain.errors import Definite, HostError, RequestError, Undetermined
 from splitbrain.systems import endpoints
 from splitbrain.systems.endpoints import Endpoint
-from splitbrain.systems.existing_system import ExistingSystem, refuse_faults
+from splitbrain.systems.existing_system import ExistingSystem, reject_faults
 from splitbrain.systems.program import Prefixed, ProgramSystem, server_versions_at, session_of
 from splitbrain.systems.sessions import WholeTransactions
 
@@ -78,7 +78,7 @@ class EndpointSystem(ProgramSystem):
                 "docs/guides/add-a-database.md."
             )
         addresses_of(spec)
-        refuse_faults(spec)
+        reject_faults(spec)
 
     async def start(
         self, spec: TestSpec, testbed: Testbed, random: Random, pacer: Pacer

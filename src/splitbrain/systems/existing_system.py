@@ -49,7 +49,7 @@ class ReplicationOptions(Options, owner="mysql, postgres"):
     )
 
 
-def refuse_faults(spec: TestSpec) -> None:
+def reject_faults(spec: TestSpec) -> None:
     """Reject faults, which require control of the nodes, and substrates other than ``local``.
 
     Raises:

@@ -83,17 +83,17 @@ def decode(line: bytes) -> Message:
     except NestedTooDeeply as error:
         raise ReplyTooDeep(f"invalid reply from the program: {error}") from None
     except msgspec.DecodeError as error:
-        raise _refusal(line, str(error)) from None
+        raise _invalid_message(line, str(error)) from None
     if not isinstance(message.body.get("type"), str):
-        raise _refusal(line, 'its body has no "type"')
+        raise _invalid_message(line, 'its body has no "type"')
     for name in ("msg_id", "in_reply_to"):
         number = message.body.get(name)
         if number is not None and type(number) is not int:
-            raise _refusal(line, f'"{name}" is not an integer')
+            raise _invalid_message(line, f'"{name}" is not an integer')
     return message
 
 
-def _refusal(line: bytes, problem: str) -> NotAMessage:
+def _invalid_message(line: bytes, problem: str) -> NotAMessage:
     text = " ".join(line.decode(errors="replace").split())
     excerpt = text if len(text) <= _EXCERPT_MAX else f"{text[:_EXCERPT_MAX]}..."
     return NotAMessage(f"{excerpt!r} is not a valid message: {problem}")

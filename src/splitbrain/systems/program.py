@@ -225,7 +225,7 @@ class ProgramSystem(System):
             )
         if spec.vocabulary == "txn" and client_factory(type(self), "txn") is not None:
             # Keys in transactions get no prefix, so they could overwrite existing data.
-            refuse_existing_containers(spec, self.name)
+            reject_existing_containers(spec, self.name)
         self.refuse_control(spec)
         for package, requirement in self.drivers.items():
             _need_package(package, requirement)
@@ -252,7 +252,7 @@ class ProgramSystem(System):
         )
 
     def refuse_control(self, spec: TestSpec) -> None:
-        """Raise Unsupported for simulation and for clock faults, which an ordinary program lacks."""
+        """Raise Unsupported for simulation and for clock faults, which need a control socket."""
         if spec.substrate == "sim":
             raise Unsupported(
                 f"{self.name} runs as real processes and cannot be simulated. Use --on local."
@@ -369,7 +369,7 @@ def _need_package(package: str, requirement: str) -> None:
         ) from error
 
 
-def refuse_existing_containers(spec: TestSpec, name: str) -> None:
+def reject_existing_containers(spec: TestSpec, name: str) -> None:
     """Raise Unsupported if the test attaches to existing containers, whose password is unknown."""
     from splitbrain.substrates.docker.options import DockerOptions  # most tests need no Docker
 

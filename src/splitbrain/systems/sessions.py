@@ -99,8 +99,8 @@ class Versioned:
                 raise Definite("cas-mismatch", f"found {value}", observed=value)
             try:
                 return self.write(key, new, version)
-            except Definite as refusal:
-                if refusal.code != OTHER_VERSION:
+            except Definite as rejection:
+                if rejection.code != OTHER_VERSION:
                     raise
         raise Definite("contended", f"the version changed during each of {_TRIES} attempts")
 

@@ -1,4 +1,4 @@
-"""Settings of minitikv: which anomalies they explain, and varied requests."""
+"""Tests of minitikv's explanations of anomalies, and of ``requests=varied``."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from splitbrain.systems.minitikv.system import Minitikv
 from tests.runs import run_in_memory
 
 
-def test_a_lost_update_is_put_down_to_reads_without_locks_alone() -> None:
+def test_lost_update_is_explained_only_by_pessimistic_reads_without_locks() -> None:
     def explanation(kind: str, **options: str | bool) -> str:
         dashed_options = {name.replace("_", "-"): value for name, value in options.items()}
         return Minitikv().explain(TestSpec(workload="append", options=dashed_options), kind)
@@ -35,7 +35,7 @@ def test_a_lost_update_is_put_down_to_reads_without_locks_alone() -> None:
     ],
 )
 def test_varied_requests_have_the_same_effects(workload, client, requests, monkeypatch) -> None:
-    """Batches also name other keys, and reads of these are judged, too."""
+    """Batches also read other keys, and those reads are checked as well."""
     counts: Counter[str] = Counter()
 
     def count(name: str) -> None:

@@ -1,4 +1,4 @@
-"""The options of minitikv, and what its package imports."""
+"""Tests of minitikv's options, and of the modules that its package imports."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from splitbrain.runner.resolve import resolve
 from splitbrain.systems.minitikv.system import Minitikv
 
 
-def test_listed_defaults_are_those_of_the_nodes() -> None:
+def test_declared_defaults_match_the_node_configuration() -> None:
     spec = TestSpec(workload="append", vocabulary="txn", options={"gc-life-s": 60})
     system, declared = Minitikv(), builtin().options
     configs = (system.config(spec, "n1"), KNOBS), (system.pd_config(spec, "n1"), PD_KNOBS)
@@ -34,7 +34,7 @@ def test_sizes_have_a_minimum_but_no_maximum() -> None:
         resolve(TestSpec(workload="append", options={"id-block": 0}), builtin())
 
 
-def test_a_subpackage_does_not_load_the_system() -> None:
+def test_importing_a_subpackage_does_not_load_the_system() -> None:
     code = "import sys, splitbrain.systems.minitikv.reconcile; print(*sys.modules)"
     modules = subprocess.check_output([sys.executable, "-c", code], text=True).split()
     assert [name for name in modules if "minitikv" in name or ".cluster" in name] == [

@@ -1,4 +1,4 @@
-"""The cost of old versions: gauges of simulated runs, compared with the final dumps."""
+"""Tests of the gauges for old versions, which are compared with the final dumps of simulated runs."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ RUN = "run versioned --on sim --nodes 3 --time-limit 2 --rate 60 --seed 1 --opti
 
 
 def gauges(store: Path, *options: str) -> tuple[dict[str, float], Any]:
-    """The last value of each gauge, and the run."""
+    """Run a test, and return the last value of each gauge together with the run."""
     arguments = [argument for option in options for argument in ("--option", option)]
     result = CliRunner().invoke(main, [*RUN.split(), *arguments, "--store", str(store)])
     assert result.exit_code == 0, result.output
@@ -30,7 +30,7 @@ def gauges(store: Path, *options: str) -> tuple[dict[str, float], Any]:
     }, run
 
 
-def test_where_all_is_kept_each_replica_holds_what_was_dumped(tmp_path: Path) -> None:
+def test_without_gc_each_replica_stores_every_dumped_version(tmp_path: Path) -> None:
     values, run = gauges(tmp_path, "gc-life-s=0")
     dumps = [op.value for op in run.history if op.f == "dump" and op.type == "ok"]
     records = sum(len(part["writes"]) for dump in dumps for part in dump.get("parts", ()))
@@ -40,7 +40,7 @@ def test_where_all_is_kept_each_replica_holds_what_was_dumped(tmp_path: Path) ->
     assert values["refused-reads"] == 0
 
 
-def test_a_short_life_refuses_a_report_what_a_hold_keeps(tmp_path: Path) -> None:
+def test_short_gc_life_rejects_old_reads_unless_they_are_held(tmp_path: Path) -> None:
     short = ("gc-life-s=0.3", "gc-poll-s=0.3")
     values, run = gauges(tmp_path / "short", *short)
     refused = [op for op in run.history if (op.error or "").startswith("collected")]
@@ -50,7 +50,7 @@ def test_a_short_life_refuses_a_report_what_a_hold_keeps(tmp_path: Path) -> None
     assert values["refused-reads"] == 0
 
 
-def test_collection_goes_on_after_a_round_that_met_a_recovering_store() -> None:
+def test_gc_continues_after_a_round_hits_a_recovering_store() -> None:
     restart = (
         ScheduledFault(time_ns=2_900_000_000, f="start-kill", targets=("n3",), id="k"),
         ScheduledFault(time_ns=3_000_000_000, f="stop-kill", id="k"),
@@ -72,13 +72,13 @@ def test_collection_goes_on_after_a_round_that_met_a_recovering_store() -> None:
 
 
 @pytest.mark.parametrize(
-    ("words", "why"),
+    ("arguments", "message"),
     [
-        ("register --option gc-hold-s=3", "raw keys, which have no older versions"),
+        ("register --option gc-hold-s=3", "whose raw keys have no older versions"),
         ("versioned --option gc-hold-s=0.5", "gc-hold-s"),
     ],
 )
-def test_a_hold_that_makes_no_sense_is_refused(words: str, why: str) -> None:
-    result = CliRunner().invoke(main, ["run", "--on", "sim", *words.split()])
+def test_invalid_gc_hold_is_rejected(arguments: str, message: str) -> None:
+    result = CliRunner().invoke(main, ["run", "--on", "sim", *arguments.split()])
     assert result.exit_code == 2
-    assert why in result.output
+    assert message in result.output

@@ -1,4 +1,4 @@
-"""Three sites: replicas are spread over them, and a read within one site does not wait for another."""
+"""Tests with three sites: replicas are spread over them, and local reads avoid cross-site latency."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ SPEC = TestSpec(
 
 
 def read_ms(spec: TestSpec, mode: str) -> float:
-    """The median duration of a read."""
+    """Return the median latency of a read, in milliseconds."""
     spec = msgspec.structs.replace(spec, options={"read-from": mode, "read-share": 0.8})
     durations_ns = [
         end.time_ns - invoke.time_ns
@@ -42,16 +42,16 @@ def read_ms(spec: TestSpec, mode: str) -> float:
     return median(durations_ns) / 1e6
 
 
-def test_a_stale_read_of_the_closest_replica_stays_in_the_site() -> None:
+def test_stale_read_stays_within_its_site() -> None:
     """A read from the leader crosses sites twice: to the leader, and from there to a majority."""
     round_trip_ms = 2 * 20.0
     leader, stale = read_ms(SPEC, "leader"), read_ms(SPEC, "stale")
-    # Four gets and a scan, after a timestamp; each waits at least for the majority.
+    # A timestamp, four gets and a scan, each of which waits at least for a majority.
     assert leader > 5 * round_trip_ms
     assert stale < round_trip_ms
 
 
-def test_replicas_are_spread_over_the_sites_and_stay_so() -> None:
+def test_replicas_stay_spread_over_the_sites() -> None:
     with_moves = msgspec.structs.replace(
         SPEC, nemesis=("split", "move-peer"), nemesis_interval_s=2.0, time_limit_s=15.0
     )
@@ -63,13 +63,13 @@ def test_replicas_are_spread_over_the_sites_and_stay_so() -> None:
     for voters, learners, outgoing in configurations.values():
         sites = [site_of(with_moves, node) for node in voters]
         assert not outgoing
-        # Where the last move took a peer to another site, its successor may still be learning.
+        # If the last move took a peer to another site, its replacement may still be a learner.
         if len({*sites}) < 3:
             sites = sorted({*sites, *(site_of(with_moves, node) for node in learners)})
         assert sorted(sites) == ["dc1", "dc2", "dc3"]
 
 
-def test_stores_and_driver_are_told() -> None:
+def test_topology_is_passed_to_stores_and_placement_driver() -> None:
     test = resolve(SPEC, CATALOG)
     store, driver = (Minitikv().config(test.spec, "n5"), Minitikv().pd_config(test.spec, "n1"))
     assert driver is not None
@@ -97,14 +97,16 @@ def test_stores_and_driver_are_told() -> None:
         ({"options": {"site-delay-ms": -1}}, RequestError, "from 0 to 10000"),
     ],
 )
-def test_what_cannot_be_is_refused(changes: dict[str, Any], kind: type, message: str) -> None:
+def test_invalid_topology_is_rejected(
+    changes: dict[str, Any], kind: type, message: str
+) -> None:
     with pytest.raises(kind, match=message):
         resolve(msgspec.structs.replace(SPEC, **changes), CATALOG)
 
 
 @pytest.mark.parametrize("seed", [5, 10])
-def test_stores_far_from_each_other_elect_a_leader(seed: int) -> None:
-    """These seeds once gave all stores the same election timeout, and nobody ever won."""
+def test_distant_stores_elect_a_leader(seed: int) -> None:
+    """These seeds draw a fixed election timeout, with which no distant store would ever win."""
     spec = msgspec.structs.replace(SPEC, seed=seed, time_limit_s=2.0)
     assert any(op.type == "ok" for op in record_run(resolve(spec, CATALOG)).history())
 

@@ -22,7 +22,7 @@ from splitbrain.systems.client_program.process import (
 )
 from splitbrain.systems.endpoint_system import EndpointSystem, TrackedSystem, addresses_of
 from splitbrain.systems.endpoints import has_endpoints
-from splitbrain.systems.existing_system import refuse_faults
+from splitbrain.systems.existing_system import reject_faults
 from splitbrain.systems.jsonlines import Ask
 
 _WHOLE_TRANSACTIONS: Final = frozenset({"append", "wr", "mini"})
@@ -55,7 +55,7 @@ class ClientProgramSystem(EndpointSystem):
                 "COMMAND"
             )
         addresses_of(spec)
-        refuse_faults(spec)
+        reject_faults(spec)
 
 
 class ExistingSystemByProgram(TrackedSystem):

@@ -44,7 +44,7 @@ _START_S: Final = 4.0
 """Extra time allowed for the first reply, so that the program can start."""
 
 
-class Ended(Exception):
+class ProgramExited(Exception):
     """The program exited, or closed its output, before it replied."""
 
 
@@ -128,7 +128,7 @@ class ClientProcess:
                 f"the client program printed a line longer than {_LINE_BYTES_MAX} bytes"
             ) from None
         if not line:
-            raise Ended(await self._exit_report(request.type))
+            raise ProgramExited(await self._exit_report(request.type))
         try:
             return decode(line)
         except NotAMessage as error:
@@ -216,7 +216,7 @@ class Clients:
             timeout_s = self._timeout_s + (_START_S if is_init else 0.0)
             try:
                 answer = await process.ask(node, body, timeout_s)
-            except Ended as error:
+            except ProgramExited as error:
                 if body["type"] not in self._answered_types:
                     raise HarnessError(str(error)) from None
                 raise Undetermined("client-ended", str(error)) from None

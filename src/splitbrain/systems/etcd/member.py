@@ -149,8 +149,8 @@ class Member:
                 () if leaderless else _NEEDS_LEADER,
                 timeout_s or self._access.timeout_s,
             )
-        except Definite as refusal:
-            if refusal.code == "no-login":
+        except Definite as rejection:
+            if rejection.code == "no-login":
                 # The token has expired, so the next request must log in again.
                 self._token = ""
             raise

@@ -244,9 +244,9 @@ class LockSession:
         """Revoke a lease and return whether it existed. Raise Undetermined if it may still exist."""
         try:
             await self._member.ask(pb.LeaseRevokeRequest(id=lease))
-        except Definite as refusal:
-            if refusal.code != "no-lease":
-                raise Undetermined(refusal.code, refusal.detail) from None
+        except Definite as rejection:
+            if rejection.code != "no-lease":
+                raise Undetermined(rejection.code, rejection.detail) from None
             return False
         return True
 

@@ -17,7 +17,7 @@ from splitbrain.systems.existing_system import (
     DatabaseSystem,
     may_have_failed,
     reads_own_node,
-    refuse_faults,
+    reject_faults,
     reject_read_from,
 )
 from splitbrain.systems.sessions import encoded
@@ -87,7 +87,7 @@ class Etcd(DatabaseSystem):
         for member in members:
             access_of(member, self.op_timeout_s(spec))
         if members:
-            refuse_faults(spec)
+            reject_faults(spec)
         else:
             super().validate(spec)
 

@@ -204,8 +204,8 @@ class _Running(Running):
                     await session.whole([["r", 0, None]])
                 else:
                     await session.get("0")
-            except Definite as refusal:
-                if refusal.code != "unavailable":
+            except Definite as rejection:
+                if rejection.code != "unavailable":
                     return
             except Undetermined:
                 return

@@ -19,7 +19,7 @@ from splitbrain.nemesis.faults.clock import DriftOptions
 from splitbrain.systems.minitikv.node_roles import RoleOptions, has_pd
 from splitbrain.systems.minitikv.options import PdOptions, SessionOptions, StoreOptions
 
-_ODD_SHARE = 0.25
+_NON_DEFAULT_FRACTION = 0.25
 """The fraction of runs in which a knob differs from its default."""
 
 _CHOICES: Mapping[str, tuple[Any, ...]] = {
@@ -49,7 +49,7 @@ def drawn_knobs(spec: TestSpec) -> Mapping[str, Any]:
     return {
         name: random.stream(name).choice(choices)
         for name, choices in _CHOICES.items()
-        if random.fraction(name, "odd") < _ODD_SHARE
+        if random.fraction(name, "odd") < _NON_DEFAULT_FRACTION
         and not (needs_random_timeouts and name == "election-timeouts")
     }
 
@@ -125,7 +125,7 @@ def _op_timeout(seconds: float) -> dict[str, Scalar]:
     return RunOptions.named(op_timeout=round(seconds, 3))
 
 
-_WORLD: Mapping[str, tuple[Scalar | None, ...]] = {
+_HUNT: Mapping[str, tuple[Scalar | None, ...]] = {
     "scale": (None, None, 0.2),
     "entries-per-append": (64, 64, 1, 2, 8),
     "inflight": (256, 256, 1, 4),
@@ -140,18 +140,18 @@ _WORLD: Mapping[str, tuple[Scalar | None, ...]] = {
     "requests": (None, "varied", "varied"),
     "share-client": (False, False, True),
 }
-_WORLD_RAW: Mapping[str, tuple[Scalar | None, ...]] = {
+_HUNT_RAW: Mapping[str, tuple[Scalar | None, ...]] = {
     "pd": (None, None, None, None, "beside", "apart"),
     "route": ("bound", "always", "leader-cache"),
 }
-_WORLD_OP_TIMEOUT_T: Mapping[str, tuple[float, ...]] = {
+_HUNT_OP_TIMEOUT_T: Mapping[str, tuple[float, ...]] = {
     "kv": (0.3, 0.5, 0.5, 0.5, 2.0),
     "txn": (0.75, 2.0, 2.0),
 }
 """Choices for the operation timeout, in election timeouts. With long timeouts, all clients block on
 a partitioned leader, so none of them reads from it after a new leader is elected.
 """
-_WORLD_DRIVEN: Mapping[str, tuple[Scalar | None, ...]] = {
+_HUNT_PD: Mapping[str, tuple[Scalar | None, ...]] = {
     "regions": (1, 2, 3, 3, 6),
     "split-keys": (None, None, 10, 50),
     "merge-keys": (None, 10, 1000, 1000),
@@ -166,7 +166,7 @@ _WORLD_DRIVEN: Mapping[str, tuple[Scalar | None, ...]] = {
 }
 _SPARE_STORES_MIN = 4
 """The minimum number of stores for which one may be a spare that joins later."""
-_WORLD_TXN: Mapping[str, tuple[Scalar | None, ...]] = {
+_HUNT_TXN: Mapping[str, tuple[Scalar | None, ...]] = {
     "pd": (None, None, None, "apart"),
     "read-from": ("leader", "leader", "follower", "closest"),
     "txn-mode": ("optimistic", "pessimistic", "both", "both"),
@@ -180,7 +180,7 @@ _WORLD_TXN: Mapping[str, tuple[Scalar | None, ...]] = {
 }
 
 
-def world_options(
+def hunt_options(
     spec: TestSpec, stores: Sequence[str], choices: Choices, scale: float
 ) -> Mapping[str, Scalar]:
     """Draw the options of a hunt's run, which vary everything within the fault model.
@@ -188,17 +188,15 @@ def world_options(
     ``scale`` is the default value of the option ``scale``.
     """
     transactional = spec.vocabulary == "txn"
-    table = {**_WORLD, **(_WORLD_TXN if transactional else _WORLD_RAW)}
+    table = {**_HUNT, **(_HUNT_TXN if transactional else _HUNT_RAW)}
     options = {name: choices.choice(name, values) for name, values in table.items()}
     config = StoreConfig(
         node=stores[0], nodes=tuple(stores), scale=RunOptions.of(options).scale or scale
     )
-    timeout_t = choices.choice("patience", _WORLD_OP_TIMEOUT_T[spec.vocabulary])
+    timeout_t = choices.choice("patience", _HUNT_OP_TIMEOUT_T[spec.vocabulary])
     options |= _op_timeout(timeout_t * config.election_timeout_s)
     if transactional or RoleOptions.of(options).pd:
-        options |= {
-            name: choices.choice(name, values) for name, values in _WORLD_DRIVEN.items()
-        }
+        options |= {name: choices.choice(name, values) for name, values in _HUNT_PD.items()}
         spares = choices.choice("spares", (0, 0, 1)) if len(stores) >= _SPARE_STORES_MIN else 0
         replicas_max = min(5, len(stores) - spares)
         default_replicas = min(_REPLICAS, replicas_max)
@@ -228,6 +226,6 @@ def world_options(
         if transactional and PdOptions.of(options).replicas < _REPLICAS:
             # Every write to its regions waits for the slow store, so a short timeout would always
             # expire.
-            longest_t = max(_WORLD_OP_TIMEOUT_T["txn"])
+            longest_t = max(_HUNT_OP_TIMEOUT_T["txn"])
             options |= _op_timeout(longest_t * config.election_timeout_s)
     return {name: value for name, value in options.items() if value is not None}

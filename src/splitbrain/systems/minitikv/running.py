@@ -354,7 +354,7 @@ class RunningMinitikv:
         )
 
     def _shared_caller(self, node: str = "") -> Caller:
-        """The caller that all clients of a site share; without sites, all clients."""
+        """Return the caller shared by the clients of a site, or by all if there are no sites."""
         site = site_of(self._spec, node) if node else ""
         if site not in self._callers:
             name, near = (f"clients-{site}", node) if site else ("clients", "")

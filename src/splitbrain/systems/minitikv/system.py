@@ -21,7 +21,7 @@ from splitbrain.env import Pacer
 from splitbrain.env.random import Random
 from splitbrain.errors import RequestError
 from splitbrain.history.history import History
-from splitbrain.systems.minitikv.knobs import drawn_knobs, drawn_options, world_options
+from splitbrain.systems.minitikv.knobs import drawn_knobs, drawn_options, hunt_options
 from splitbrain.systems.minitikv.node_roles import (
     MEMBERS,
     ZONE,
@@ -211,7 +211,7 @@ class Minitikv(System):
         return drawn_options(spec, stores_of(spec), self.election_timeout_s(spec))
 
     def world_options(self, spec: TestSpec, choices: Choices) -> Mapping[str, Scalar]:
-        return world_options(spec, stores_of(spec), choices, SCALE)
+        return hunt_options(spec, stores_of(spec), choices, SCALE)
 
     def replica_nodes(self, history: History) -> Mapping[int, Sequence[str]]:
         """Return the stores of each region, according to the last comparison of replicas."""

@@ -1,9 +1,9 @@
-"""MariaDB, MySQL, and databases that use their protocol.  Generic SQL code is in ``systems/sql``.
+"""Tests MariaDB, MySQL and protocol-compatible databases. Generic SQL code is in ``systems/sql``.
 
-system.py       the system: options, fault model, how to start it, and causes of anomalies
+system.py       the system, its options and fault model, and explanations of anomalies
 launch.py       the script that a node runs
 endpoints.py    the URLs of existing servers
-session.py      connections, their errors, and the SQL dialect
+session.py      connections, error classification and the SQL dialect
 replication.py  a primary with replicas, or a Galera cluster
 """
 

@@ -1,4 +1,4 @@
-"""Addresses of servers that run already: ``mysql://USER@HOST:3306/DATABASE``."""
+"""Parses the addresses of existing servers: ``mysql://USER@HOST:3306/DATABASE``."""
 
 from __future__ import annotations
 
@@ -18,11 +18,12 @@ _TLS: Final = ("on", "off")
 
 
 class Server(msgspec.Struct, frozen=True, kw_only=True):
-    """The address of a server, and the login.
+    """The address and credentials of a server.
 
     Attributes:
         database: the default database, if any.
-        tls: False: no TLS; None: TLS without verification if the server supports it.
+        tls: a context for verified TLS, False for no TLS, or None for unverified TLS if the server
+            supports it.
     """
 
     host: str
@@ -34,7 +35,7 @@ class Server(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def servers_of(spec: TestSpec) -> Mapping[str, Server]:
-    """The servers by address; empty if the test starts its own.
+    """Return the servers of ``--endpoints`` by address, or nothing if the test starts its own.
 
     Raises:
         RequestError: a URL is invalid, or has a password or an unknown option.
@@ -42,7 +43,8 @@ def servers_of(spec: TestSpec) -> Mapping[str, Server]:
     endpoints = endpoints_of(spec, _SCHEMES)
     if len({endpoint.path for endpoint in endpoints}) > 1:
         raise RequestError(
-            "--endpoints: give several servers of one database, not two databases"
+            "the URLs in --endpoints name different databases. All servers must use the "
+            "same database."
         )
     return {endpoint.address: _server(endpoint) for endpoint in endpoints}
 
@@ -52,8 +54,8 @@ def _server(endpoint: Endpoint) -> Server:
     for name, value in options.items():
         if name not in ("tls", *_FILES) or (name == "tls" and value not in _TLS):
             raise RequestError(
-                f"--endpoints {endpoint.address}: option {name}={value} is unknown; there are tls=on, "
-                f"tls=off and {', '.join(_FILES)}"
+                f"unknown URL option {name}={value} in --endpoints {endpoint.address}: "
+                f"expected tls=on, tls=off, {', '.join(_FILES)}"
             )
     verified = options.get("tls") == "on" or any(name in options for name in _FILES)
     return Server(

@@ -1,8 +1,8 @@
-"""What a node runs: a script that creates a database at the first start, and becomes its server.
+"""The script that a node runs. It creates a database on the first start, and then execs the server.
 
-MariaDB does not run as root, nor does rsync, which copies its data from node to node.  As root the
-script switches to ``nobody``, and mounts the node's directory at /mnt, because ``nobody`` may not
-be allowed to enter the directories above it.
+Neither MariaDB nor rsync, which copies its data between nodes, runs as root. If started as root,
+the script switches to ``nobody``. It mounts the node's directory at /mnt, because ``nobody`` may
+not be allowed to enter the parent directories.
 """
 
 from __future__ import annotations
@@ -22,14 +22,14 @@ shift
 if [ "$(id -u)" = 0 ]; then
     chown nobody "$directory"
     set -- setpriv --reuid="$(id -u nobody)" --regid="$(id -g nobody)" --clear-groups "$@"
-    if unshare --mount true 2>/dev/null; then # else it is a container, where nothing is closed to him
+    if unshare --mount true 2>/dev/null; then # fails in containers, which need no mount
         exec unshare --mount sh -ec 'mount --bind "$0" /mnt; cd /mnt; exec "$@"' "$directory" "$@"
     fi
 fi
 cd "$directory"
 exec "$@"
 """
-"""Arguments: the directory, and the command that is to run in it."""
+"""The script's arguments are a directory, and the command to run in it."""
 
 _SERVE: Final = """\
 set -e
@@ -38,14 +38,14 @@ first=$2
 shift 2
 PATH=$PATH:/usr/local/sbin:/usr/sbin
 mkdir -p tmp
-export TMPDIR="$PWD/tmp" # a server removes what others have left in it
-# rsync wants the name of each address, and waits ten seconds for it where no DNS is in reach.
+export TMPDIR="$PWD/tmp" # private, because a server deletes other servers' temporary files
+# rsync resolves each address, which takes ten seconds if DNS is unreachable.
 export RES_OPTIONS="timeout:1 attempts:1"
-log="--innodb-log-file-size=16M" # and not 96M, which would have to be written for each node
-# The socket's path is relative to the data: an absolute one may be too long.
+log="--innodb-log-file-size=16M" # the default of 96M is slow to write for each node
+# The socket path is relative to the data directory, because an absolute path may be too long.
 set -- --no-defaults --datadir="$PWD/database" --socket=server.sock --skip-name-resolve $log "$@"
 if [ -s database/grastate.dat ]; then
-    # After a kill only the database itself knows how far it had come in its cluster.
+    # After a kill, the node's Galera position must be recovered from the database.
     mariadbd "$@" --wsrep-recover 2>recover.log || {
         cat recover.log
         exit 1
@@ -64,8 +64,8 @@ elif [ ! -d database ]; then
         exit 1
     }
     mv new database
-    sync -f database # now, and not in the first restart
-    # The disk of a test that may lose power syncs only single files.
+    sync -f database # otherwise the first restart would be slow
+    # The disk that simulates power loss can only sync individual files.
     if [ "$SPLITBRAIN_POWER" = 1 ]; then find . -exec sync {} +; fi
     set -- "$@" $first
 fi
@@ -80,16 +80,16 @@ def command(
     *,
     first: str = "",
 ) -> tuple[str, ...]:
-    """The command of a node.
+    """Return the command that a node runs.
 
     Args:
-        directory: where it has its data.
-        password: of ``USER``; the command contains only its hash.
-        settings: the server's.
-        first: a further setting for the first start; or ``JOIN``: the data come from the cluster that
-            it joins.
+        directory: the node's data directory.
+        password: the password of ``USER``. The command contains only its hash.
+        settings: the server's command-line options.
+        first: an extra option for the first start, or ``JOIN`` to get the data from the cluster
+            that the node joins.
     """
-    digest = hashlib.sha1(password.encode()).digest()  # noqa: S324 - the protocol demands it
+    digest = hashlib.sha1(password.encode()).digest()  # noqa: S324  # required by the protocol
     password_hash = hashlib.sha1(digest).hexdigest()  # noqa: S324
     user = (
         "FLUSH PRIVILEGES;\n"

@@ -1,6 +1,6 @@
-"""Several MariaDB servers: a primary with replicas, or a Galera cluster.
+"""Replicated MariaDB: a primary with replicas, or a Galera cluster.
 
-Replicas read the primary's binary log, and there is no failover.  In a Galera cluster every node
+Replicas read the primary's binary log, and there is no failover. In a Galera cluster, every node
 accepts writes, and a majority agrees on their order.
 """
 
@@ -23,7 +23,7 @@ from splitbrain.systems.sql.table import Dialect
 
 _POLL_S: Final = 0.1
 _NET_TIMEOUT_S: Final = 2
-"""``slave_net_timeout``: the default of a minute is longer than a test."""
+"""The value of ``slave_net_timeout``. The default of one minute is longer than a test."""
 _FOLLOW: Final = (
     "CHANGE MASTER TO MASTER_HOST=%s, MASTER_PORT=%s, MASTER_USER=%s, MASTER_PASSWORD=%s, "
     "MASTER_USE_GTID=slave_pos, MASTER_CONNECT_RETRY=1"
@@ -35,9 +35,9 @@ _REPLICA_COUNT: Final = (
 
 
 GALERA_PORTS: Final = ("galera", "ist", "sst")
-"""For group communication, incremental and full state transfers."""
+"""The ports for group communication, incremental state transfer and full state transfer."""
 SUSPECT_S: Final = 1.5
-"""``evs.suspect_timeout``: with the default of 5 s tests would take long."""
+"""The value of ``evs.suspect_timeout``. The default of 5 s would make tests slow."""
 _PROVIDER: Final = "/usr/lib/galera/libgalera_smm.so"
 _STATUS: Final = (
     "SELECT variable_name, variable_value FROM information_schema.global_status "
@@ -46,7 +46,7 @@ _STATUS: Final = (
 
 
 def replica_settings(number: int, *, semi_synchronous: bool) -> Sequence[str]:
-    """The settings of a server by its number; 0 is the primary."""
+    """Return the settings of the server with this number. Server 0 is the primary."""
     role = "slave" if number else "master"
     return (
         f"--server-id={number + 1}",
@@ -58,11 +58,11 @@ def replica_settings(number: int, *, semi_synchronous: bool) -> Sequence[str]:
 
 
 class Replicas(Replicated):
-    """The first node's server is the primary.
+    """A primary on the first node, and replicas on the others.
 
     Args:
-        connect: opens a connection with a node's own server.
-        server: the login for an address.
+        connect: opens a connection to a node's own server.
+        server: returns the credentials for an address.
     """
 
     def __init__(
@@ -103,12 +103,14 @@ class Replicas(Replicated):
             )
             await connection.ask("START SLAVE")
         except (Definite, Undetermined) as error:
-            raise HostError(f"{node} does not follow {self._leader}: {error.detail}") from None
+            raise HostError(
+                f"cannot make {node} replicate from {self._leader}: {error.detail}"
+            ) from None
         finally:
             await connection.close()
 
     async def _await_connection(self, node: str) -> Connection:
-        """Connect to a server, which may still be starting."""
+        """Connect to a server, retrying while it starts."""
         while True:
             try:
                 return await self._open(node)
@@ -121,7 +123,7 @@ class Replicas(Replicated):
 
 
 def galera_settings(node: Node, links: Links, sync_wait: int) -> Sequence[str]:
-    """The settings of one Galera node's server."""
+    """Return the server settings of one Galera node."""
     address = node.ports["galera"]
     members = ",".join(sorted((address, *links.at("galera").values())))
     provider = {
@@ -133,13 +135,13 @@ def galera_settings(node: Node, links: Links, sync_wait: int) -> Sequence[str]:
         "evs.suspect_timeout": f"PT{SUSPECT_S}S",
         "evs.inactive_timeout": f"PT{3 * SUSPECT_S}S",
         "evs.install_timeout": f"PT{3 * SUSPECT_S}S",
-        "pc.wait_prim_timeout": "PT1H",  # the first node may take long to create its database
+        "pc.wait_prim_timeout": "PT1H",  # the first node may be slow to create its database
     }
     return (
         "--binlog-format=ROW",
         "--innodb-autoinc-lock-mode=2",
-        "--innodb-flush-log-at-trx-commit=2",  # a kill loses nothing that the kernel has
-        "--wsrep-slave-threads=4",  # with fewer a node that rejoins may never catch up
+        "--innodb-flush-log-at-trx-commit=2",  # data in the page cache survives a kill
+        "--wsrep-slave-threads=4",  # with fewer, a rejoining node may never catch up
         "--wsrep-on=ON",
         f"--wsrep-provider={_PROVIDER}",
         "--wsrep-cluster-name=splitbrain",
@@ -154,7 +156,7 @@ def galera_settings(node: Node, links: Links, sync_wait: int) -> Sequence[str]:
 
 
 class Cluster(Started):
-    """A cluster that the test has started; each client connects to its own node."""
+    """A Galera cluster that the test started. Each client connects to its own node."""
 
     async def ready(self) -> None:
         """Wait until all nodes are synced."""

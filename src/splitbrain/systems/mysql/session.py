@@ -1,4 +1,4 @@
-"""Connections with MariaDB, MySQL and databases with their protocol, and their SQL dialect."""
+"""Connections to MariaDB, MySQL and protocol-compatible databases, and their SQL dialect."""
 
 from __future__ import annotations
 
@@ -19,49 +19,49 @@ from splitbrain.systems.sql.session import Answer
 from splitbrain.systems.sql.table import Dialect
 
 _DEFINITE: Final[Mapping[int, str]] = {
-    1020: "write-conflict",  # innodb_snapshot_isolation: the row is newer than what was read
+    1020: "write-conflict",  # innodb_snapshot_isolation: the row changed after the snapshot
     1037: "no-resources",
     1038: "no-resources",
     1040: "no-resources",  # too many connections
     1041: "no-resources",
     1042: "refused",
-    1044: "refused",  # no right to the database
+    1044: "refused",  # access to the database denied
     1045: "no-login",
     1046: "refused",
-    1047: "not-prepared",  # a member of a Galera cluster that has no majority, or is not in step
+    1047: "not-prepared",  # a Galera node that has no majority, or is not synced
     1048: "refused",
     1049: "refused",  # no such database
     1054: "refused",
     1062: "already-exists",
-    1064: "refused",  # syntax
+    1064: "refused",  # syntax error
     1114: "no-resources",  # the table is full
     1129: "refused",  # this host is blocked after too many errors
     1130: "no-login",
-    1142: "refused",  # no right to the table
+    1142: "refused",  # access to the table denied
     1146: "no-such-table",
-    1205: "lock-timeout",  # of the transaction only this statement is undone
+    1205: "lock-timeout",  # rolls back only this statement, not the transaction
     1206: "no-resources",  # too many locks
-    1213: "deadlock",  # also a conflict that Galera found
+    1213: "deadlock",  # also a Galera certification conflict
     1227: "refused",
     1235: "not-supported",
     1264: "refused",
     1290: "read-only",
     1366: "refused",
-    1406: "refused",  # too long
+    1406: "refused",  # value too long
     1698: "no-login",
     1792: "read-only",
     1836: "read-only",
     3572: "lock-timeout",
     8005: "write-conflict",  # TiDB
-    8022: "write-conflict",  # TiDB: undone, and may be tried again
-    8048: "not-supported",  # TiDB has no such isolation level
+    8022: "write-conflict",  # TiDB: rolled back, and safe to retry
+    8048: "not-supported",  # TiDB: unsupported isolation level
     9007: "write-conflict",  # TiDB
 }
-"""By number, with the code in the history."""
+"""Error numbers that mean a definite failure, mapped to the codes used in histories."""
 
 _UNDETERMINED: Final[Mapping[int, str]] = {
-    1053: "interrupted",  # shut down
-    1180: "commit-failed",  # also a Galera node that was partitioned while others got the commit
+    1053: "interrupted",  # the server is shutting down
+    1180: "commit-failed",  # also when Galera partitions a node whose commit others received
     1317: "interrupted",
     1927: "interrupted",  # the connection was killed
     2006: "connection-lost",
@@ -71,21 +71,22 @@ _UNDETERMINED: Final[Mapping[int, str]] = {
 
 T = TypeVar("T")
 _COLUMNS: Final = "(k VARBINARY(255) PRIMARY KEY, v LONGBLOB NOT NULL)"
-"""Bytes, because comparisons of text ignore case and trailing blanks."""
+"""The columns are binary, because text comparisons ignore case and trailing spaces."""
 _IS_GALERA: Final = "SHOW VARIABLES LIKE 'wsrep_on'"
 _NO_RETRY: Final = "SET SESSION wsrep_retry_autocommit = 0"
 _MEMBERSHIP: Final = "SHOW GLOBAL STATUS LIKE 'wsrep_cluster_conf_id'"
-"""A number that grows with each change of the membership."""
+"""Returns a number that increases with every membership change."""
 _CATCH_UP: Final = "SET STATEMENT wsrep_sync_wait = 1 FOR SELECT 1"
-"""Fails on a node that is partitioned; on others it waits for all earlier changes."""
+"""Fails on a partitioned node. On other nodes, it waits for all earlier changes."""
 
 
 def outcome(error: pymysql.Error) -> Definite | Undetermined:
-    """The exception for a failed statement.
+    """Convert the error of a failed statement to ``Definite`` or ``Undetermined``.
 
-    Each error has a number (those of MariaDB and MySQL are the same below 1900).  After most errors the
-    server has undone the statement.  Others may follow a commit that is already replicated, or the end
-    of the session.  So the outcome of every error that is not in ``_DEFINITE`` is unknown.
+    The classification uses the error number. Below 1900, MariaDB and MySQL use the same numbers.
+    After most errors, the server has rolled back the statement. Others may occur after the commit
+    was replicated, or when the session ends. The outcome of any error that is not in ``_DEFINITE``
+    is therefore unknown.
 
     >>> outcome(pymysql.OperationalError(1213, "Deadlock found when trying to get lock"))
     Definite('deadlock: 1213 Deadlock found when trying to get lock')
@@ -100,7 +101,7 @@ def outcome(error: pymysql.Error) -> Definite | Undetermined:
 
 
 def _server_name(version: str) -> str:
-    """The product and its version.  Compatible servers put their own name after a MySQL version.
+    """Return the product and its version. Compatible servers append their name to a MySQL version.
 
     >>> [_server_name(text) for text in ("10.11.6-MariaDB-0+deb12u1", "8.0.11-TiDB-v7.5.0", "8.4.2")]
     ['MariaDB 10.11.6', 'TiDB 7.5.0', 'MySQL 8.4.2']
@@ -116,7 +117,8 @@ def _server_name(version: str) -> str:
 
 DIALECT: Final = Dialect(
     system="MySQL",
-    rights="it takes no writes, or its user lacks GRANT CREATE, DROP, SELECT, INSERT, UPDATE, DELETE",
+    rights="the server must accept writes, and the user needs GRANT CREATE, DROP, SELECT, INSERT, "
+    "UPDATE, DELETE",
     make=("CREATE DATABASE PLACE", f"CREATE TABLE KV {_COLUMNS}"),
     drop="DROP DATABASE IF EXISTS PLACE",
     begin=("SET TRANSACTION ISOLATION LEVEL {}", "START TRANSACTION"),
@@ -135,16 +137,17 @@ IN_DATABASE: Final = msgspec.structs.replace(
     make=(f"CREATE TABLE KV {_COLUMNS}",),
     drop="DROP TABLE IF EXISTS KV",
 )
-"""The same inside an existing database."""
+"""The dialect for creating the table in an existing database."""
 
 
 class Connection:
-    """See ``sql.session.Connection``: it has a thread of its own, and a time limit.
+    """Implements ``sql.session.Connection``, with its own thread and a timeout for each statement.
 
-    A Galera node returns "deadlock" (1213) for a commit that conflicts with another one.  It also
-    does so if it is partitioned during such a conflict, and then the other nodes may have the
-    commit.  The membership of the cluster tells the two apart: if it has not changed since the
-    login, the node was never partitioned, and the commit has certainly failed.
+    A Galera node returns "deadlock" (1213) for a commit that conflicts with another one. It returns
+    the same error if it is partitioned during such a conflict, in which case the other nodes may
+    have committed the transaction. The cluster's membership distinguishes the two cases. If it has
+    not changed since the login, the node was never partitioned, and the commit has certainly
+    failed.
     """
 
     def __init__(self, inner: pymysql.Connection[Any], thread: ThreadPoolExecutor) -> None:
@@ -154,10 +157,10 @@ class Connection:
 
     @classmethod
     async def open(cls, server: Server, timeout_s: float) -> Connection:
-        """Log in.
+        """Connect and log in.
 
         Raises:
-            Definite: the server does not answer, or refuses the login.
+            Definite: the server does not respond, or rejects the login.
         """
         thread = ThreadPoolExecutor(1, "mysql")
         connect = functools.partial(
@@ -165,7 +168,7 @@ class Connection:
             host=server.host,
             port=server.port,
             user=server.user or None,
-            password=server.password.encode(),  # as text it would be taken for Latin-1
+            password=server.password.encode(),  # a str would be encoded as Latin-1
             database=server.database or None,
             ssl=server.tls or None,
             ssl_disabled=server.tls is False,
@@ -185,7 +188,7 @@ class Connection:
             raise
 
     def _prepare(self) -> Connection:
-        """Disable the retries of a Galera node, and remember the membership of its cluster."""
+        """On a Galera node, disable automatic retries and record the cluster's membership."""
         with self._inner.cursor() as cursor:
             cursor.execute(_IS_GALERA)
             if cursor.fetchone() == ("wsrep_on", "ON"):
@@ -203,7 +206,7 @@ class Connection:
 
     def _ask(self, statement: str, values: tuple[object, ...]) -> Answer:
         if self.closed:
-            raise Definite("no-connection", "it was lost before")
+            raise Definite("no-connection", "the connection was already lost")
         try:
             with self._inner.cursor() as cursor:
                 matched_rows = cursor.execute(statement, values or None)
@@ -213,13 +216,14 @@ class Connection:
             if failure.code == "deadlock" and not self._never_partitioned():
                 self._inner.close()
                 raise Undetermined(
-                    "members-changed", f"{failure.detail}; others may have the commit"
+                    "members-changed",
+                    f"{failure.detail}; other nodes may have committed the transaction",
                 ) from None
             raise failure from None
         return Answer([tuple(map(_text, row)) for row in rows], matched_rows)
 
     def _never_partitioned(self) -> bool:
-        """Whether the server has certainly never been partitioned since the login."""
+        """Whether it is certain that the server has not been partitioned since the login."""
         if self._membership is None:
             return True
         try:
@@ -234,7 +238,7 @@ class Connection:
         await self.ask("COMMIT")
 
     async def confirm(self) -> None:
-        """Do nothing: no other server takes over."""
+        """Do nothing, because there is no failover."""
 
     async def close(self) -> None:
         try:
@@ -249,7 +253,7 @@ async def _run(thread: ThreadPoolExecutor, function: Callable[[], T]) -> T:
 
 
 def _text(cell: object) -> object:
-    """Bytes that are not UTF-8 stay invalid as JSON, and are reported as an anomaly."""
+    """Decode a cell. Non-UTF-8 bytes remain invalid as JSON, so they are reported as an anomaly."""
     return cell.decode("utf-8", "backslashreplace") if isinstance(cell, bytes) else cell
 
 
@@ -258,8 +262,10 @@ def _connection_error(error: pymysql.Error | OSError) -> Definite:
         outcome(error) if isinstance(error, pymysql.Error) else Undetermined("", str(error))
     )
     if failure.code == "no-login":
-        return Definite("no-login", f"{failure.detail}; give the password by MYSQL_PWD")
-    remedy = "is the server running, and are address, user and database right?"
+        return Definite("no-login", f"{failure.detail}; set the password in MYSQL_PWD")
+    remedy = (
+        "check that the server is running, and that the address, user and database are correct"
+    )
     if "CERTIFICATE_VERIFY_FAILED" in failure.detail:
-        remedy = "name the file of its authority by ?cafile=ca.pem"
+        remedy = "add the CA certificate to the URL with ?cafile=ca.pem"
     return Definite("no-connection", f"{failure.detail}; {remedy}")

@@ -1,7 +1,8 @@
-"""The system ``mysql``, or ``mariadb``: servers that the test starts, or existing ones.
+"""The ``mysql`` system, also called ``mariadb``.
 
-It starts MariaDB, one server on each node.  Existing servers get no faults, because splitbrain does not
-control their processes; the test writes to a table that it drops at the end.
+The test either starts one MariaDB server on each node, or uses existing servers. It cannot inject
+faults into existing servers, because it does not control their processes. On those, it writes to a
+new table, which it drops at the end.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ from splitbrain.systems.existing_system import (
     ReplicationOptions,
     may_have_failed,
     reads_own_node,
-    refuse_faults,
+    reject_faults,
     reject_value,
 )
 from splitbrain.systems.mysql.endpoints import Server, servers_of
@@ -45,15 +46,15 @@ from splitbrain.systems.mysql.replication import (
 from splitbrain.systems.program import (
     ON_THIS_MACHINE,
     need_driver,
-    refuse_existing_containers,
+    reject_existing_containers,
 )
 from splitbrain.systems.sql.guarantees import (
     FAULT_MODEL,
     SINGLE_KEYS,
     by_isolation,
+    has_setting,
     is_late,
     isolation_of,
-    says,
 )
 from splitbrain.systems.sql.running import ExistingServers, Started
 
@@ -67,21 +68,21 @@ _FORBIDDEN_BY_SNAPSHOTS: Final = frozenset(
         "wrong-total",
     }
 )
-"""Kinds that snapshot isolation forbids, and that occur without replication lag."""
+"""Anomaly kinds that snapshot isolation forbids, and that can occur without replication lag."""
 
 
 _REJOIN_S: Final = 5.0
-"""About how long a killed node takes to be synced again."""
+"""Roughly how long a killed Galera node takes to resynchronize."""
 _ISOLATION: Final[Mapping[str, str]] = {
     "serializable": "serializable",
     "repeatable-read": "snapshot-isolation",
     "read-committed": "read-committed",
     "read-uncommitted": "read-uncommitted",
 }
-"""The isolation levels, each with the consistency model that it promises.
+"""Maps each isolation level to the consistency model that it guarantees.
 
-According to the manual, all reads of a transaction at repeatable read use the snapshot of the first
-one. That is snapshot isolation, which needs ``innodb_snapshot_isolation``.
+According to the manual, all reads of a repeatable read transaction use the snapshot of its first
+read. That amounts to snapshot isolation, but only with ``innodb_snapshot_isolation``.
 """
 _GALERA: Final = "galera"
 _REPLICATION: Final = ("asynchronous", "semi-synchronous", _GALERA)
@@ -90,31 +91,34 @@ _REPLICATION: Final = ("asynchronous", "semi-synchronous", _GALERA)
 class MySqlOptions(ReplicationOptions, owner="mysql"):
     innodb_snapshot_isolation: Literal["on", "off"] | None = option(
         None,
-        "With on, servers that the test starts reject changes to rows that are newer than the "
-        "transaction's snapshot. The server's default is on since MariaDB 11.6.",
+        "The innodb_snapshot_isolation setting of the servers that splitbrain starts. With "
+        "on, a transaction cannot change rows that are newer than its snapshot. The "
+        "server's default is on since MariaDB 11.6.",
     )
     wsrep_sync_wait: int = option(
         0,
-        "With replication=galera, the statements that wait until their node has applied all earlier "
-        "commits: the sum of 1 for reads, 2 for UPDATE and DELETE, 4 for INSERT and 8 for SHOW.",
+        "Which statements wait until their node has applied all earlier commits, with "
+        "replication=galera. Add 1 for reads, 2 for UPDATE and DELETE, 4 for INSERT and 8 "
+        "for SHOW.",
         between=(0, 15),
     )
     innodb_flush_log_at_trx_commit: int | None = option(
         None,
-        "When servers that the test starts flush their log. With 1, the server's default, they sync "
-        "each commit. With 2 they sync once a second, so a power loss may lose commits. With 0 "
-        "they also write only once a second.",
+        "When the servers that splitbrain starts flush their log. 1 (the server's default) "
+        "syncs every commit. 2 writes every commit but syncs once a second, so a power loss "
+        "may lose commits. 0 writes and syncs once a second, so a kill may also lose "
+        "commits.",
         between=(0, 2),
     )
     log_bin: Literal["on", "off"] = option(
         "off",
-        "Whether servers that the test starts write the binary log. Without it, other clients may "
-        "read a commit that a kill can still lose.",
+        "Whether the servers that splitbrain starts write a binary log. Without it, other "
+        "clients may read a commit that a kill can still lose.",
     )
 
 
 def replication_of(spec: TestSpec) -> str:
-    """The kind of replication; empty for a single server, and for existing ones."""
+    """Return the kind of replication, or "" for a single server or existing servers."""
     if len(spec.nodes) == 1 or has_endpoints(spec):
         return ""
     return MySqlOptions.of(spec).replication or _REPLICATION[0]
@@ -126,8 +130,8 @@ def _galera_reads_lag(spec: TestSpec) -> bool:
     )
 
 
-def refuse_without_snapshot_isolation() -> None:
-    """Refuse (Unsupported) a MariaDB that does not know innodb_snapshot_isolation."""
+def require_snapshot_isolation_support() -> None:
+    """Raise Unsupported if the installed MariaDB does not have innodb_snapshot_isolation."""
     server = find_program("mariadbd") or "mariadbd"
     setting = "--innodb-snapshot-isolation=on"
     answer = subprocess.run(
@@ -136,13 +140,13 @@ def refuse_without_snapshot_isolation() -> None:
     if answer.returncode:
         version = subprocess.run([server, "--version"], capture_output=True, text=True).stdout
         raise Unsupported(
-            f"option innodb-snapshot-isolation: {' '.join(version.split())} does not know it; "
-            "MariaDB has it from 10.6.18 on"
+            "option innodb-snapshot-isolation requires MariaDB 10.6.18 or later, but this "
+            f"machine has {' '.join(version.split())}"
         )
 
 
 class MySql(DatabaseSystem):
-    """MariaDB that the test starts, or by --endpoints any database with the protocol of MySQL."""
+    """MariaDB servers that splitbrain starts, or any MySQL-compatible database (--endpoints)."""
 
     name = "mysql"
     isolation = tuple(_ISOLATION)
@@ -159,19 +163,19 @@ class MySql(DatabaseSystem):
         self.login = {"MYSQL_USER": USER, "MYSQL_PWD": self._password}
 
     def election_timeout_s(self, spec: TestSpec) -> float:
-        """About how long it takes until clients are served again after a failure."""
+        """Return roughly how long it takes after a failure until clients are served again."""
         return _REJOIN_S if replication_of(spec) == _GALERA else self.election_s
 
     def default_op_timeout_s(self, spec: TestSpec) -> float:
         return _REJOIN_S if replication_of(spec) else super().default_op_timeout_s(spec)
 
     def level(self, spec: TestSpec) -> str:
-        """What transactions promise at the test's setting.
+        """Return the consistency model that transactions guarantee with the test's options.
 
-        On a single server every commit is visible before it is acknowledged.  Existing servers may be
-        replicas with a lag: there each client is only sure to read its own writes.  The same holds for
-        Galera, unless reads wait; and between its nodes the strictest level is snapshot isolation.
-        A replica applies commits late, in the order of its primary.
+        On a single server, every commit is visible before it is acknowledged. Existing servers may
+        be lagging replicas, so a client is only guaranteed to read its own writes. The same is true
+        of Galera unless reads wait, and the strictest level across Galera nodes is snapshot
+        isolation. A replica applies commits late, but in the order of its primary.
         """
         level, replication = _ISOLATION[isolation_of(spec)], replication_of(spec)
         if replication == _GALERA:
@@ -183,9 +187,9 @@ class MySql(DatabaseSystem):
         return f"strong-{level}"
 
     def withstands(self, spec: TestSpec) -> Mapping[Fault, Limit]:
-        """The fault model: a single server without a binary log also withstands a loss of power.
+        """Return the tolerated faults. A single server without a binary log tolerates power loss.
 
-        Partitions and pauses are outside if they make reads of single keys stale.
+        Partitions and pauses are excluded if they would make single-key reads stale.
         """
         reads_may_lag = reads_own_node(spec) or _galera_reads_lag(spec)
         promise = ConsistencyOptions.of(spec).promise
@@ -198,12 +202,12 @@ class MySql(DatabaseSystem):
     def explain(
         self, spec: TestSpec, kind: str, settings: Mapping[str, str] | None = None
     ) -> str:
-        """Which setting of the servers allows that kind of anomaly."""
+        """Describe the server setting that allows this kind of anomaly, or return ""."""
         allowed = by_isolation(spec, kind, self.level(spec))
         return allowed or cause_of(spec, kind, replication_of(spec), settings)
 
     def impossible(self, spec: TestSpec) -> Mapping[Fault, str]:
-        """Only Galera nodes must know each other by fixed addresses."""
+        """Allow partitions on every substrate, unless Galera requires fixed peer addresses."""
         reasons = super().impossible(spec)
         if replication_of(spec) == _GALERA:
             return reasons
@@ -212,42 +216,43 @@ class MySql(DatabaseSystem):
         }
 
     def validate(self, spec: TestSpec) -> None:
-        """Refuse an impossible test before anything is started.
+        """Reject an invalid test before anything is started.
 
         Raises:
-            RequestError: addresses that are invalid or contain a password.
+            RequestError: an address is invalid or contains a password.
             NotInstalled: the driver or the server is missing.
-            Unsupported: a fault or substrate that is impossible here.
+            Unsupported: a requested fault or substrate is not supported.
         """
         need_driver("pymysql", "mysql")
         if servers_of(spec):
-            refuse_faults(spec)
+            reject_faults(spec)
             return
-        refuse_existing_containers(spec, "MariaDB")
+        reject_existing_containers(spec, "MariaDB")
         replication, read_from = replication_of(spec), ConsistencyOptions.of(spec).read_from
         if replication:
             reject_value("replication", replication, "mysql", _REPLICATION)
         if read_from not in READ_FROM or (read_from == "eventual" and replication == _GALERA):
             raise RequestError(
-                f"option read-from={read_from}: mysql has leader, and with replicas eventual; a "
-                "Galera node reads its own data"
+                f"invalid value {read_from} for option read-from: mysql supports leader, and "
+                "eventual if it has replicas. A Galera node always reads its own data."
             )
         self.refuse_control(spec)
         self.refuse_missing(spec)
         snapshots = MySqlOptions.of(spec).innodb_snapshot_isolation
         if snapshots is not None and spec.substrate in ON_THIS_MACHINE:
-            refuse_without_snapshot_isolation()
+            require_snapshot_isolation_support()
 
     def program(self, spec: TestSpec, node: Node, links: Links) -> Program:
-        """What the node runs; a restart finds the database of the first start."""
+        """Return the node's command. A restart reuses the database from the first start."""
         options = MySqlOptions.of(spec)
         host, port = split_address(node.address)
         settings = [
             f"--bind-address={host}",
             f"--port={port}",
-            # 1 s is the minimum; the default of 50 s is longer than many tests.
+            # The minimum is 1 s. The default of 50 s is longer than many tests.
             f"--innodb-lock-wait-timeout={max(1, int(self.op_timeout_s(spec) / 2))}",
-            f"--max-connections={100 + 4 * spec.concurrency}",  # a paused server keeps old ones
+            # A paused server keeps old connections
+            f"--max-connections={100 + 4 * spec.concurrency}",
         ]
         if (snapshots := options.innodb_snapshot_isolation) is not None:
             settings.append(f"--innodb-snapshot-isolation={snapshots}")
@@ -291,7 +296,7 @@ class MySql(DatabaseSystem):
         if existing_servers:
             dialect = IN_DATABASE if servers[spec.nodes[0]].database else DIALECT
             running = ExistingServers(self, spec, testbed, dialect, connect, addresses)
-            await running.look()
+            await running.check_logins()
             return running
         await self.launch(spec, testbed)
         replication = replication_of(spec)
@@ -304,70 +309,74 @@ class MySql(DatabaseSystem):
 def cause_of(
     spec: TestSpec, kind: str, replication: str, settings: Mapping[str, str] | None = None
 ) -> str:
-    """Why servers may show an anomaly of that kind; empty if no setting explains it.
+    """Describe the server setting that explains this kind of anomaly, or return "".
 
     Args:
         spec: the test.
-        kind: of the anomaly.
-        replication: of the servers that the test started; empty for a single or an existing one.
-        settings: those of the servers; None if they are unknown, as in old runs.
+        kind: the kind of the anomaly.
+        replication: the kind of replication, or "" for a single server or existing servers.
+        settings: the servers' settings, or None if they are unknown, as in old runs.
 
     >>> option = {"isolation": "repeatable-read"}
     >>> spec = TestSpec(workload="mini", vocabulary="txn", options=option)
-    >>> cause_of(spec, "lost-update", "", {"innodb_snapshot_isolation": "OFF"})[:56]
-    'without innodb_snapshot_isolation a transaction changes '
+    >>> cause_of(spec, "lost-update", "", {"innodb_snapshot_isolation": "OFF"})[:59]
+    'without innodb_snapshot_isolation, a transaction can update'
     >>> cause_of(spec, "lost-update", "", {"innodb_snapshot_isolation": "ON"})
     ''
     """
     if settings is None:
         settings = {} if has_endpoints(spec) else _initial_settings(spec, replication)
     if is_late(kind):
-        if says(settings, "wsrep_on", "ON") and not reads_wait(settings["wsrep_sync_wait"]):
+        if has_setting(settings, "wsrep_on", "ON") and not reads_wait(
+            settings["wsrep_sync_wait"]
+        ):
             return (
-                f"with wsrep_sync_wait={settings['wsrep_sync_wait']} a Galera node answers "
-                "reads before it has applied the latest commits of the other nodes"
+                f"with wsrep_sync_wait={settings['wsrep_sync_wait']}, a Galera node serves "
+                "reads before it has applied the latest commits from other nodes"
             )
         if replication not in ("", _GALERA) and reads_own_node(spec):
             return "read-from=eventual reads from replicas, which lag behind the primary"
-    synced_late = says(settings, "innodb_flush_log_at_trx_commit", "2")
+    synced_late = has_setting(settings, "innodb_flush_log_at_trx_commit", "2")
     if kind in SINGLE_KEYS and synced_late and may_have_failed(spec, "power"):
         return (
-            "with innodb_flush_log_at_trx_commit=2 a commit is acknowledged before it is on disk, "
-            "and a loss of power may take it"
+            "with innodb_flush_log_at_trx_commit=2, a commit is acknowledged before it is "
+            "on disk, so a power loss may lose it"
         )
-    unsynced_log = says(settings, "log_bin", "ON") and says(settings, "sync_binlog", "0")
+    unsynced_log = has_setting(settings, "log_bin", "ON") and has_setting(
+        settings, "sync_binlog", "0"
+    )
     if kind in SINGLE_KEYS and unsynced_log and may_have_failed(spec, "power"):
         return (
-            "with sync_binlog=0 the binary log is not synced, and after a loss of power commits that "
-            "it lacks are rolled back"
+            "with sync_binlog=0, the binary log is not synced, and commits that are missing "
+            "from it after a power loss are rolled back"
         )
     may_have_ended = may_have_failed(spec, "kill", "power", "disk-error", "disk-full")
     if kind in SINGLE_KEYS and not replication and may_have_ended:
-        if says(settings, "innodb_flush_log_at_trx_commit", "0"):
+        if has_setting(settings, "innodb_flush_log_at_trx_commit", "0"):
             return (
-                "with innodb_flush_log_at_trx_commit=0 a commit is acknowledged before it is "
-                "written to the log, and a kill may lose it"
+                "with innodb_flush_log_at_trx_commit=0, a commit is acknowledged before it "
+                "is written to the log, so a kill may lose it"
             )
-        if says(settings, "log_bin", "OFF"):
+        if has_setting(settings, "log_bin", "OFF"):
             return (
-                "without its binary log (log_bin=OFF) other transactions see a commit before "
-                "it is on disk, and a kill or a failed sync may lose it"
+                "without the binary log (log_bin=OFF), other transactions see a commit "
+                "before it is on disk, so a kill or a failed sync may lose it"
             )
     repeatable_read = spec.vocabulary == "txn" and isolation_of(spec) == "repeatable-read"
     if (
         repeatable_read
         and kind in _FORBIDDEN_BY_SNAPSHOTS
-        and says(settings, "innodb_snapshot_isolation", "OFF")
+        and has_setting(settings, "innodb_snapshot_isolation", "OFF")
     ):
         return (
-            "without innodb_snapshot_isolation a transaction changes rows that others have "
-            "committed since its snapshot"
+            "without innodb_snapshot_isolation, a transaction can update rows that other "
+            "transactions have changed since its snapshot"
         )
     return ""
 
 
 def reads_wait(sync_wait: object) -> bool:
-    """Whether the bit mask ``wsrep_sync_wait`` lets reads wait; its other bits are for writes and SHOW.
+    """Whether the bit mask ``wsrep_sync_wait`` makes reads wait. Its other bits are ignored.
 
     >>> reads_wait(1), reads_wait("7"), reads_wait(6)
     (True, True, False)
@@ -376,7 +385,7 @@ def reads_wait(sync_wait: object) -> bool:
 
 
 def _initial_settings(spec: TestSpec, replication: str) -> Mapping[str, str]:
-    """The settings of MariaDB 10.11 as the test's options make them."""
+    """Return the settings that MariaDB 10.11 has with the test's options."""
     options = MySqlOptions.of(spec)
     return {
         "innodb_snapshot_isolation": (options.innodb_snapshot_isolation or "off").upper(),

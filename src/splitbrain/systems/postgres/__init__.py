@@ -1,10 +1,10 @@
-"""PostgreSQL, and databases that use its protocol.  Generic SQL code is in ``systems/sql``.
+"""Tests PostgreSQL and protocol-compatible databases. Generic SQL code is in ``systems/sql``.
 
-system.py      the system: options, fault model, how to start it, and causes of anomalies
+system.py      the system, its options and fault model, and explanations of anomalies
 launch.py      the script that a node runs
-session.py     connections, their errors, and the SQL dialect
+session.py     connections, error classification and the SQL dialect
 failover.py    decides which server is the primary
-replicated.py  monitors a primary and its standbys, and carries out those decisions
+replicated.py  monitors a primary and its standbys, and executes those decisions
 """
 
 from splitbrain.systems.postgres.system import Postgres, PostgresOptions

@@ -1,25 +1,25 @@
-"""Which server is the primary, and which one replaces it: the decisions, without any I/O.
+"""The failover logic for PostgreSQL, as pure functions without I/O.
 
-**Who decides.**  One component, beside the clients.  Links between nodes may be cut, but it reaches
-every node that runs.  ``decide`` derives its orders from the state of the servers (``ServerStatus``).
+**Controller.** A single controller runs next to the clients. Links between nodes may be cut, but
+the controller can reach every running node. ``decide`` derives its orders from the state of the
+servers (``ServerStatus``).
 
-**When.**  Of ``n`` servers, a commit is acknowledged once ``n // 2`` standbys have it: with the primary
-more than half do.  The primary is lost if for ``patience_s`` it has not answered, or so few standbys
-have streamed from it that it can acknowledge nothing.
+**Failure detection.** With ``n`` servers, a commit is acknowledged once ``n // 2`` standbys have
+it, which together with the primary is a majority. The primary is considered lost if, for
+``patience_s``, it has not responded or has had too few streaming standbys to acknowledge a commit.
 
-**How the old primary is fenced.**  Standbys are ordered to follow nobody, until ``n - n // 2`` of them
-do.  The others are too few for it to acknowledge another commit, whatever its own state.
+**Fencing.** Standbys are ordered to stop streaming until ``n - n // 2`` of them have done so. The
+remaining ones are too few for the old primary to acknowledge another commit, whatever its state.
 
-**Who is promoted.**  Of these standbys, the one with the longest log.  Each of their logs is a
-prefix of the old primary's, so the longest contains all the others; and every acknowledged commit is on
-one of them, since ``n // 2 + 1`` servers have it.
+**Promotion.** The fenced standby with the longest log is promoted. Each of their logs is a prefix
+of the old primary's, so the longest contains all the others. Every acknowledged commit is on at
+least one of them, because ``n // 2 + 1`` servers have it.
 
-**How a lost server comes back.**  These standbys follow the new primary.  All others
-may have commits that it lacks, so their data are replaced by a copy as soon as they can connect to
-it.
+**Rejoining.** The fenced standbys follow the new primary. Any other server may have commits that
+the new primary does not, so its data is replaced with a fresh copy as soon as it can connect.
 
-Asynchronous replication follows the same rule without its guarantees: a commit waits for no
-standby, and a primary is lost only if it does not answer.
+Asynchronous replication uses the same procedure without its guarantees. A commit waits for no
+standby, and a primary is considered lost only if it does not respond.
 """
 
 from __future__ import annotations
@@ -30,9 +30,9 @@ import msgspec
 
 _RETRY_MS = 100
 _START_S = 60.0
-"""How long the first primary may take to start, also on a slow disk."""
+"""How long the first primary may take to start, even on a slow disk."""
 _FIRST_DEADLINE_FACTOR = 3.0
-"""A new primary gets this many times ``patience_s``, because its standbys have yet to connect."""
+"""A new primary's deadline as a multiple of ``patience_s``, because its standbys must connect first."""
 
 
 class Group(msgspec.Struct, frozen=True, kw_only=True):
@@ -54,21 +54,22 @@ class Group(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def read_quorum(self) -> int:
-        """The number of servers of which at least one has each acknowledged commit."""
+        """The number of servers that is guaranteed to include one with each acknowledged commit."""
         return len(self.nodes) - self.standbys_needed
 
 
 class ServerStatus(msgspec.Struct, frozen=True, kw_only=True):
-    """The state of a server, as it reported it after its latest order.
+    """The state that a server reported after executing its latest order.
 
     Attributes:
         copy: the number of its copy of the data.
-        standby: it accepts no writes.
-        follows: the node from which it is ordered to stream, if any.
-        receives: it is streaming from that node.
-        oldest: the first segment of the log that it still keeps.
+        standby: it does not accept writes.
+        follows: the node from which it was ordered to stream, if any.
+        receives: it is currently streaming from that node.
+        oldest: the oldest log segment that it still has.
         reached: the segment at the end of its log.
-        end: of a standby that follows no node: the end of its log; None until that is certain.
+        end: the end of its log, if it is a standby that follows no node. None until the position is
+            final.
         standbys: the number of standbys that stream from it.
     """
 
@@ -83,13 +84,13 @@ class ServerStatus(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Lead(msgspec.Struct, frozen=True, kw_only=True):
-    """The primary, and the copies of the data that belong to its history.
+    """The current primary, and the copies of the data that share its history.
 
     Attributes:
-        copies: by node, the number of its copy; copies with an older number must not be used.
-        newest: the highest number so far.
-        until_s: the primary is waited for until then.
-        asking_s: since when standbys are asked for the end of their logs, to choose the next primary.
+        copies: the current copy number of each node. Copies with an older number must not be used.
+        newest: the highest copy number so far.
+        until_s: the deadline after which the primary is considered lost.
+        asking_s: when the controller began to collect the standbys' log positions for a failover.
     """
 
     leader: str
@@ -100,17 +101,17 @@ class Lead(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Follow(msgspec.Struct, frozen=True):
-    """Stream from that node; empty: from none."""
+    """An order to stream from ``leader``, or to stop streaming if it is empty."""
 
     leader: str
 
 
 class Promote(msgspec.Struct, frozen=True):
-    """Become the primary."""
+    """An order to become the primary."""
 
 
 class Copy(msgspec.Struct, frozen=True):
-    """Replace the data by a copy of that node's, and follow it; empty: create an empty database."""
+    """An order to copy the data of ``leader`` and follow it, or to create a database if it is empty."""
 
     number: int
     leader: str
@@ -120,16 +121,16 @@ Step = Follow | Promote | Copy
 
 
 def settings_of(group: Group, name: str) -> tuple[str, ...]:
-    """The settings of the server on node ``name``; each may become the primary."""
+    """Return the settings of the server on node ``name``. Any server may become the primary."""
     patience_ms = round(group.patience_s * 1000)
     settings = (
-        f"cluster_name={name}",  # by which its primary knows it, too
+        f"cluster_name={name}",  # also identifies the standby to its primary
         f"wal_retrieve_retry_interval={_RETRY_MS}",
         f"wal_sender_timeout={patience_ms}",
         f"wal_receiver_timeout={patience_ms}",
         "wal_receiver_status_interval=1",
-        "wal_keep_size=1GB",  # for a standby that was away
-        f"max_wal_senders={4 * len(group.nodes)}",  # those of a paused server's standbys remain a while
+        "wal_keep_size=1GB",  # lets a standby catch up after an outage
+        f"max_wal_senders={4 * len(group.nodes)}",  # stale senders linger after a pause
     )
     if not group.synchronous:
         return settings
@@ -141,7 +142,7 @@ def settings_of(group: Group, name: str) -> tuple[str, ...]:
 
 
 def begin(group: Group, now_s: float) -> tuple[Lead, Mapping[str, Step]]:
-    """The first node leads, and the others copy it."""
+    """Return the initial state and orders: the first node is the primary, and the others copy it."""
     first, *others = group.nodes
     steps: dict[str, Step] = {first: Copy(0, "")}
     steps.update((name, Copy(1, first)) for name in others)
@@ -157,16 +158,16 @@ def begin(group: Group, now_s: float) -> tuple[Lead, Mapping[str, Step]]:
 def decide(
     group: Group, lead: Lead, statuses: Mapping[str, ServerStatus], now_s: float
 ) -> tuple[Lead, Mapping[str, Step]]:
-    """The current primary, and the next orders.
+    """Return the current primary and the next orders.
 
-    ``statuses`` leaves out servers that do not answer, or have yet to carry out an order.
+    ``statuses`` omits servers that do not respond, or that have not yet executed their last order.
     """
     valid_statuses = {
         name: status for name, status in statuses.items() if status.copy == lead.copies[name]
     }
     standbys = {name: status for name, status in valid_statuses.items() if status.standby}
     leader = valid_statuses.get(lead.leader)
-    if leader is not None and leader.standby:  # it was started again, or is not promoted yet
+    if leader is not None and leader.standby:  # it restarted, or is not promoted yet
         leader = None
     if leader is not None:
         lead = _extend_deadline(group, lead, leader, standbys, now_s)
@@ -188,7 +189,7 @@ def _extend_deadline(
     standbys: Mapping[str, ServerStatus],
     now_s: float,
 ) -> Lead:
-    """Extend the deadline of a primary that answers, unless its standbys do not stream from it."""
+    """Extend the deadline of a responsive primary, unless too few standbys stream from it."""
     if not group.synchronous or leader.standbys >= group.standbys_needed:
         until_s = now_s + group.patience_s
     elif len(standbys) < group.read_quorum:
@@ -201,7 +202,7 @@ def _extend_deadline(
 def _follow_leader(
     lead: Lead, leader: ServerStatus | None, standbys: Mapping[str, ServerStatus]
 ) -> tuple[Lead, Mapping[str, Step]]:
-    """Let standbys follow the primary, or copy it if it no longer has the log that they need."""
+    """Order standbys to follow the primary, or to copy it if it has dropped the log they need."""
     newest = lead.newest + 1
     steps: dict[str, Step] = {}
     for name, status in standbys.items():

@@ -1,20 +1,21 @@
-"""What a node runs: ``python launch.py [--managed] DATA HOST:PORT SETTING=VALUE...``.
+"""The script that a node runs: ``python launch.py [--managed] DATA HOST:PORT SETTING=VALUE...``.
 
-It looks for PostgreSQL where the node lives: see ``find_binaries``.
-A single server makes a database in DATA the first time, and this process becomes the server.  One of
-several is ``--managed``: this process stays its parent, and the file DATA/order says whose data to use:
+The script finds PostgreSQL on the node's machine (see ``find_binaries``). For a single server, it
+creates a database in DATA on the first start, and then execs the server. With several servers, each
+is ``--managed``. The script then remains the server's parent, and the file DATA/order specifies
+which data to use:
 
-    {"copy": 0, "source": ""}                           make an empty database, and lead
+    {"copy": 0, "source": ""}                           create an empty database, as the primary
     {"copy": 3, "source": "host=127.0.0.1 port=4001"}   copy that server's data, and follow it
 
-Each order is carried out once.  A server that restarts is a standby, also if it was the primary: it
-does not decide whether it becomes the primary again.
+Each order is executed once. A restarted server is always a standby, even if it was the primary,
+because only the controller may promote it.
 
-PostgreSQL refuses to run as root, so as root this script switches to ``nobody``.  That user may not be
-allowed to enter the directories above DATA.  So root opens DATA, and its child processes use the
-inherited file descriptor.
+PostgreSQL does not run as root, so this script switches to ``nobody`` if it is started as root.
+That user may not be allowed to enter the parent directories of DATA. Root therefore opens DATA, and
+the child processes use the inherited file descriptor.
 
-It needs only the standard library, because it is copied to the node.
+This file is copied to the node, so it must use only the standard library.
 """
 
 from __future__ import annotations
@@ -37,9 +38,10 @@ from glob import glob
 from typing import Any, NoReturn
 
 USER = "splitbrain"
-PASSWORD = "SPLITBRAIN_POSTGRES_PASSWORD"  # noqa: S105 - the variable's name
-"""The variable that holds the password of ``USER``: without one any user of the machine could log in,
-and run programs as the server."""
+PASSWORD = "SPLITBRAIN_POSTGRES_PASSWORD"  # noqa: S105  # this is the name of a variable
+"""The environment variable with the password of ``USER``. Without a password, any local user could
+log in and run programs as the server.
+"""
 
 MANAGED = "--managed"
 _LOGIN_DATABASES = ("all", "replication")
@@ -48,11 +50,11 @@ _POLL_S = 0.05
 _RETRY_S = 0.2
 _DEBIAN_DIRECTORIES = "/usr/lib/postgresql/*/bin"
 _MIN_STANDBY_VERSION = 13
-"""The version since which a standby follows another primary without a restart."""
+"""The first version in which a standby can switch to another primary without a restart."""
 
 
 class NotFound(SystemExit):
-    """PostgreSQL is not installed; the text is for the user, and ends the launch."""
+    """PostgreSQL is not installed. The script exits with this message."""
 
 
 class TooOld(SystemExit):
@@ -65,38 +67,38 @@ def main() -> None:
     binaries = find_binaries(several=managed)
     password = os.environ.pop(PASSWORD)
     for name in [name for name in os.environ if name.startswith("PG")]:
-        del os.environ[name]  # meant for the user's own servers
+        del os.environ[name]  # these are meant for the user's own servers
     os.environ["LC_ALL"] = "C"
     data_fd = os.open(data, os.O_RDONLY | os.O_DIRECTORY)
     os.set_inheritable(data_fd, True)
     events = os.open(os.environ["SPLITBRAIN_EVENTS"], _APPEND, 0o644) if managed else -1
-    if managed:  # the file has to exist before ``become_nobody`` changes its owner
+    if managed:  # create the file before ``become_nobody`` changes its owner
         os.close(os.open("order", _APPEND, 0o644, dir_fd=data_fd))
     if os.geteuid() == 0:
         become_nobody(data_fd, *["order"] * managed)
     os.chdir("/")
     data_path = f"/proc/self/fd/{data_fd}"
     if managed:
-        os.environ["PGPASSWORD"] = password  # for connections with other servers
+        os.environ["PGPASSWORD"] = password  # for connections to other servers
         ManagedServer(binaries, data_path, address, settings, events).run()
     if not os.path.exists(f"{data_path}/database"):
         create_database(binaries, data_path, password)
         os.rename(f"{data_path}/new", f"{data_path}/database")
-        ctypes.CDLL(None).syncfs(data_fd)  # now, and not in the first restart
+        ctypes.CDLL(None).syncfs(data_fd)  # otherwise the first restart would be slow
         sync_files(data_path)
     command = server(binaries, data_path, address, settings)
-    os.execv(command[0], command)  # noqa: S606 - an argument list
+    os.execv(command[0], command)  # noqa: S606  # no shell is involved
 
 
 def find_binaries(*, several: bool = False) -> str:
-    """The directory of PostgreSQL's programs: that of ``postgres`` on the PATH, else Debian's latest.
+    """Return the directory of PostgreSQL's programs, from the PATH or else Debian's latest version.
 
     Args:
-        several: whether there are standbys.
+        several: whether the test has standbys.
 
     Raises:
-        NotFound: it is not installed.
-        TooOld: it does not support standbys.
+        NotFound: PostgreSQL is not installed.
+        TooOld: the installed version is too old for standbys.
     """
     program = shutil.which("postgres")
     directories = (
@@ -116,24 +118,25 @@ def find_binaries(*, several: bool = False) -> str:
     for directory in directories:
         if all(shutil.which(name, path=directory) for name in names):
             if several:
-                refuse_old(directory)
+                reject_old_version(directory)
             return directory
     raise NotFound(
-        "PostgreSQL is not installed here: apt install postgresql, or put the directory of its "
-        f"programs {', '.join(names[:-1])} and {names[-1]} on the PATH"
+        "PostgreSQL is not installed. Run apt install postgresql, or add the directory that "
+        f"contains {', '.join(names[:-1])} and {names[-1]} to the PATH."
     )
 
 
-def refuse_old(binaries: str) -> None:
-    """Raise TooOld if a standby of this version cannot follow another primary without a restart."""
+def reject_old_version(binaries: str) -> None:
+    """Raise TooOld if a standby of this version needs a restart to follow another primary."""
     output = subprocess.run(
         [f"{binaries}/postgres", "--version"], capture_output=True, text=True
     )
     version = re.search(r"\d+", output.stdout)
     if version is None or int(version[0]) < _MIN_STANDBY_VERSION:
         raise TooOld(
-            f"{binaries}: {output.stdout.strip() or 'no version'}; several nodes need PostgreSQL "
-            f"{_MIN_STANDBY_VERSION} or newer: put that on the PATH, or give --nodes 1"
+            f"a test with several nodes requires PostgreSQL {_MIN_STANDBY_VERSION} or later, "
+            f"but {binaries} has {output.stdout.strip() or 'an unknown version'}. Put a "
+            "newer version on the PATH, or use --nodes 1."
         )
 
 
@@ -143,7 +146,7 @@ def create_database(binaries: str, data_path: str, password: str) -> None:
     command += ["--pwfile", "/dev/stdin", "--auth", "scram-sha-256"]
     command += ["--encoding", "UTF8", "--no-sync"]
     subprocess.run(command, input=password.encode(), close_fds=False, check=True)
-    # Otherwise only this machine may log in.
+    # By default, only local connections may log in.
     with open(f"{data_path}/new/pg_hba.conf", "a") as rules:
         rules.writelines(
             f"host {database} {USER} all scram-sha-256\n" for database in _LOGIN_DATABASES
@@ -151,12 +154,12 @@ def create_database(binaries: str, data_path: str, password: str) -> None:
 
 
 def loses_power() -> bool:
-    """Whether the test may lose what is not synced: by a disk that ignores ``syncfs``."""
+    """Whether the test may inject a power loss, using a disk that ignores ``syncfs``."""
     return os.environ.get("SPLITBRAIN_POWER") == "1"
 
 
 def sync_files(data_path: str) -> None:
-    """Sync each new file if the test may lose power, which is to hit a complete database."""
+    """Sync every new file if the test may lose power, so that the fault hits a complete database."""
     for folder, _, names in os.walk(data_path) if loses_power() else ():
         for name in (*names, "."):
             file = os.open(f"{folder}/{name}", os.O_RDONLY)
@@ -165,15 +168,15 @@ def sync_files(data_path: str) -> None:
 
 
 def server(binaries: str, data_path: str, address: str, settings: Sequence[str]) -> list[str]:
-    """The command of a server on ``database``; no other server may be running there."""
+    """Return the server's command. No other server may be running on ``database``."""
     if os.path.exists(f"{data_path}/database/postmaster.pid"):
-        # All processes of the last run are gone, but another process may have its pid.
+        # The previous server is gone, but an unrelated process may now have its pid.
         os.unlink(f"{data_path}/database/postmaster.pid")
     host, _, port = address.rpartition(":")
     command = [f"{binaries}/postgres", "-D", f"{data_path}/database", "-h", host, "-p", port]
     settings = [*settings, "unix_socket_directories="]
     with open(f"{data_path}/database/PG_VERSION") as version:
-        # Else a restart syncs a thousand files one by one.
+        # Otherwise a restart syncs a thousand files one by one.
         if float(version.read()) >= 14 and not loses_power():
             settings.append("recovery_init_sync_method=syncfs")
     for setting in settings:
@@ -182,10 +185,10 @@ def server(binaries: str, data_path: str, address: str, settings: Sequence[str])
 
 
 class ManagedServer:
-    """One of several servers: replaces its data when it is ordered to.
+    """Supervises one of several servers, and replaces its data when ordered to.
 
-    A server shows the number of its copy as the setting ``splitbrain.copy``.  It writes to the file
-    ``events`` when it begins to lead, and when it stops.
+    The server exposes the number of its copy as the setting ``splitbrain.copy``. An event is
+    written to ``events`` when it becomes the primary, and when it stops being the primary.
     """
 
     def __init__(
@@ -201,7 +204,7 @@ class ManagedServer:
         self._server: subprocess.Popen[bytes] | None = None
 
     def run(self) -> None:
-        """Run until the server exits, or SIGTERM ends both."""
+        """Run until the server exits, or until SIGTERM stops both the server and this process."""
         signal.signal(signal.SIGTERM, _stop)
         while not self._read_order():
             time.sleep(_POLL_S)
@@ -226,11 +229,11 @@ class ManagedServer:
             self._stop_server(signal.SIGINT)
 
     def _read_order(self) -> bool:
-        """Read the order; return whether it has changed."""
+        """Read the order, and return whether it has changed."""
         try:
             with open(f"{self._data_path}/order") as file:
                 order = json.load(file)
-        except (FileNotFoundError, ValueError):  # it is just being written
+        except (FileNotFoundError, ValueError):  # the file is being written
             return False
         previous_order, self._order = self._order, order
         return bool(order != previous_order)
@@ -243,7 +246,7 @@ class ManagedServer:
             return -1
 
     def _replace_data(self, order: Mapping[str, Any]) -> bool:
-        """Replace the data; False if that failed, or there is a new order."""
+        """Replace the data. Return False if that failed, or if a new order arrived."""
         database, new = f"{self._data_path}/database", f"{self._data_path}/new"
         shutil.rmtree(new, ignore_errors=True)
         if not order["source"]:
@@ -261,10 +264,10 @@ class ManagedServer:
         return True
 
     def _copy_data(self, source: str, new: str) -> bool:
-        """Copy the data of a running server; False if that failed, or there is a new order."""
+        """Copy a running server's data. Return False if that failed, or if a new order arrived."""
         command = [f"{self._binaries}/pg_basebackup", "--pgdata", new, "--dbname", source]
         command += ["--checkpoint", "fast", "--wal-method", "stream", "--no-sync"]
-        # On a slow disk it is silent for longer than a standby may be.
+        # On a slow disk, the backup can stall for longer than a standby's timeout.
         environment = {**os.environ, "PGOPTIONS": "-c wal_sender_timeout=60s"}
         backup = subprocess.Popen(command, close_fds=False, env=environment)
         while backup.poll() is None:
@@ -272,7 +275,7 @@ class ManagedServer:
                 backup.kill()
             time.sleep(_POLL_S)
         if backup.returncode:
-            time.sleep(_RETRY_S)  # the source may not serve yet, or be out of reach
+            time.sleep(_RETRY_S)  # the source may be starting or unreachable
         return not backup.returncode
 
     def _start_server(self, *, leads: bool = False) -> None:
@@ -283,7 +286,7 @@ class ManagedServer:
         self._server = subprocess.Popen(command, close_fds=False)
 
     def _report_role(self) -> None:
-        """Report a change of role: a primary has no ``standby.signal``, and a timeline of its own."""
+        """Report a role change. A primary has no ``standby.signal``, and its timeline is its term."""
         database = f"{self._data_path}/database"
         leads = self._server is not None and not os.path.exists(f"{database}/standby.signal")
         if leads != self._leads:
@@ -305,7 +308,7 @@ class ManagedServer:
 
 @contextlib.contextmanager
 def closing_connections(address: str) -> Iterator[None]:
-    """Accept and close all connections, because the node is up, and only its server is not."""
+    """Accept and close all connections, to show that the node is up although its server is not."""
     host, _, port = address.rpartition(":")
     with socket.create_server((host, int(port))) as listener:
         thread = threading.Thread(target=_close_connections, args=(listener,), daemon=True)
@@ -325,7 +328,7 @@ def _close_connections(listener: socket.socket) -> None:
             return
         with connection, contextlib.suppress(OSError):
             connection.settimeout(_POLL_S)
-            connection.recv(1024)  # else the client would see a reset
+            connection.recv(1024)  # otherwise the client would see a reset
 
 
 def _stop(*_: object) -> NoReturn:
@@ -333,12 +336,13 @@ def _stop(*_: object) -> NoReturn:
 
 
 def become_nobody(data_fd: int, *names: str) -> None:
-    """Give the directory, files of these names in it, and this process to ``nobody``."""
+    """Switch to the user ``nobody``, and give it the directory and the named files in it."""
     try:
         user = pwd.getpwnam("nobody")
     except KeyError:
         raise SystemExit(
-            "PostgreSQL does not run as root, and there is no user nobody: useradd -r nobody"
+            "PostgreSQL cannot run as root, and the user nobody does not exist. Create it "
+            "with: useradd -r nobody"
         ) from None
     os.fchown(data_fd, user.pw_uid, user.pw_gid)
     for name in names:

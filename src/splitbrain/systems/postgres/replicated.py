@@ -1,8 +1,8 @@
-"""A primary and its standbys: monitors them, and carries out what ``failover`` decides.
+"""Monitors a primary and its standbys, and executes the decisions of ``failover``.
 
-Orders to a running server are SQL.  To take a copy of another's data a server has to be stopped, so
-that order is a file, which its parent (``launch.ManagedServer``) reads.  A node that is down finds the
-file when it is started.
+Orders to a running server are SQL statements. Copying another server's data requires stopping the
+server, so that order is written to a file, which the server's parent (``launch.ManagedServer``)
+reads. A node that is down reads the file when it restarts.
 """
 
 from __future__ import annotations
@@ -38,11 +38,11 @@ from splitbrain.systems.sql.session import Answer
 
 _POLL_S: Final = 0.1
 _SEGMENT_BITS: Final = 24
-"""A segment of the log has 16 MB."""
+"""A log segment is 16 MB."""
 _IDLE_S: Final = 0.25
-"""After so long without progress a standby that follows no node has retried reading more than once."""
+"""After this long without progress, a fenced standby has retried reading its log more than once."""
 _INCOMPLETE_IDLE_S: Final = 1.0
-"""The same if the last record that it received seems to be incomplete."""
+"""The longer idle time that applies if the last received record seems to be incomplete."""
 
 _STATUS_QUERY: Final = """SELECT current_setting('splitbrain.copy')::int,
     pg_is_in_recovery(),
@@ -64,12 +64,12 @@ _READY_POLL_S: Final = 0.05
 
 
 class Members:
-    """The component that decides which server is the primary.
+    """The failover controller, which decides which server is the primary.
 
     Args:
-        nodes: where the servers live.
-        servers: the connection string of each node's server, for the test.
-        sources: for each node the connection strings by which it reaches the others.
+        nodes: the nodes that run the servers.
+        servers: the connection string that the test uses for each node's server.
+        sources: for each node, the connection strings that it uses to reach the others.
     """
 
     def __init__(
@@ -103,7 +103,7 @@ class Members:
         return self.leads() and status is not None and status.standbys == len(self._members) - 1
 
     async def start(self) -> None:
-        """Write the first orders, which the nodes find when they start, and begin to watch them."""
+        """Write the initial orders, which the nodes read at startup, and start monitoring."""
         for name, step in self._first_steps.items():
             await self._members[name].execute(step)
         loop = asyncio.get_running_loop()
@@ -131,10 +131,10 @@ class Members:
 
 
 class _Member:
-    """One server: executes its orders one by one, and polls its status.
+    """Executes the orders for one server in sequence, and polls its status.
 
     Attributes:
-        status: the latest; None if it does not answer, or has yet to execute an order.
+        status: the latest status, or None if the server does not respond or has a pending order.
     """
 
     def __init__(
@@ -151,7 +151,7 @@ class _Member:
         self._log_since_s = 0.0
 
     def set_step(self, step: Step) -> None:
-        """Set the next order, which replaces one that was not yet executed."""
+        """Set the next order, replacing any pending one."""
         self._step, self.status = step, None
 
     async def run(self) -> None:
@@ -179,7 +179,7 @@ class _Member:
         else:
             await self._ask(sql.SQL(_FOLLOW).format(sql.Literal(self._sources[step.leader])))
             await self._ask(_RELOAD)
-            self._log_state = []  # earlier positions do not count after this order
+            self._log_state = []  # earlier log positions are now obsolete
 
     async def _ask(self, statement: str | sql.Composed) -> Answer:
         if self._connection is None:
@@ -209,7 +209,7 @@ class _Member:
         )
 
     def _log_end(self) -> int | None:
-        """The end of the log of a standby that follows no node, once it has replayed all of it."""
+        """Return the end of a fenced standby's log, or None until it has replayed all of it."""
         receiver, waits_for, received, replayed = self._log_state
         idle_s = time.monotonic() - self._log_since_s
         if receiver or waits_for != "RecoveryRetrieveRetryInterval":
@@ -228,7 +228,7 @@ class _Member:
 
 
 class Replicated(replicated.Replicated):
-    """Several servers, of which one is the primary at a time."""
+    """Several servers, with one primary at a time."""
 
     def __init__(
         self,
@@ -252,14 +252,14 @@ class Replicated(replicated.Replicated):
         await self._members.start()
 
     async def ready(self) -> None:
-        """Wait until the first server serves, and all others have a copy."""
+        """Wait until the primary is ready and all standbys stream from it."""
         while not self._members.whole():
             self.raise_crash()
             await asyncio.sleep(_READY_POLL_S)
         await super().ready()
 
     async def _open(self, node: str) -> Connection:
-        """Connect to the primary, for clients of every node."""
+        """Connect to the primary, regardless of the client's node."""
         return await Connection.open(
             self._servers[self._members.leader],
             self._op_timeout_s,
@@ -278,6 +278,6 @@ class Replicated(replicated.Replicated):
 
 
 def _source(address: str) -> str:
-    """The connection string of a standby; the password is in its environment, and so not in its log."""
+    """Return a standby's connection string. It omits the password, which would appear in the log."""
     host, port = split_address(address)
     return f"host={host} port={port} user={USER} sslmode=disable gssencmode=disable"

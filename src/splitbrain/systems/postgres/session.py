@@ -21,40 +21,40 @@ from splitbrain.systems.sql.table import Dialect
 
 _DEFINITE: Final[Mapping[str, str]] = {
     "0A": "not-supported",
-    "21": "refused",  # a subquery gave several rows
-    "22": "refused",  # a value that the type does not take
-    "23": "refused",  # a constraint
+    "21": "refused",  # a subquery returned several rows
+    "22": "refused",  # invalid value for the type
+    "23": "refused",  # constraint violation
     "23505": "already-exists",
-    "25": "refused",  # not in this state of the transaction
-    "25006": "read-only",  # a standby
+    "25": "refused",  # invalid transaction state
+    "25006": "read-only",  # the server is a standby
     "28": "no-login",
     "3D": "refused",  # no such database
     "3F": "refused",  # no such schema
     "40001": "write-conflict",
-    "40002": "refused",  # a constraint, checked at the commit
+    "40002": "refused",  # deferred constraint violation
     "40P01": "deadlock",
-    "42": "refused",  # syntax, rights
+    "42": "refused",  # syntax error, or access denied
     "42P01": "no-such-table",
     "44": "refused",  # WITH CHECK OPTION
-    "53": "no-resources",  # memory, connections, room on the disk
-    "54": "refused",  # too long, too complex
-    "55": "refused",  # an object is not in the state for it
+    "53": "no-resources",  # out of memory, connections or disk space
+    "54": "refused",  # too long or too complex
+    "55": "refused",  # an object is not in the required state
     "55P03": "lock-timeout",
 }
-"""Codes and classes, with those in the history; a full code has precedence over its class."""
+"""SQLSTATE codes and classes that mean a definite failure. A code takes precedence over its class."""
 
 _UNDETERMINED: Final[Mapping[str, str]] = {
     "08": "connection-lost",
-    "40003": "completion-unknown",  # CockroachDB: a commit without an answer
-    "57": "interrupted",  # shut down, or cancelled: perhaps after the commit
+    "40003": "completion-unknown",  # CockroachDB: the result of a commit is ambiguous
+    "57": "interrupted",  # shutdown or cancellation, possibly after the commit
     "58": "server-damaged",  # files cannot be read or written
-    "XX": "server-damaged",  # a defect, or damaged data
+    "XX": "server-damaged",  # an internal error, or corrupt data
 }
 
 
 DIALECT: Final = Dialect(
     system="PostgreSQL",
-    rights="it needs a primary, and GRANT CREATE ON DATABASE ... TO its user",
+    rights="the server must be a primary, and the user needs GRANT CREATE ON DATABASE",
     make=(
         "CREATE SCHEMA PLACE",
         'CREATE TABLE KV (k text COLLATE "C" PRIMARY KEY, v text NOT NULL)',
@@ -70,20 +70,20 @@ DIALECT: Final = Dialect(
 )
 _CONFIRM: Final = "SELECT pg_logical_emit_message(true, 'splitbrain', '')"
 _MIN_VERSION: Final = 90500
-"""9.5 brought ON CONFLICT."""
+"""ON CONFLICT was added in 9.5."""
 
 
 _SCHEME: Final = re.compile(r"postgres(ql)?://")
-_PASSWORD_ERROR: Final = ("a URL", "give it by PGPASSWORD, ~/.pgpass or a service file")
+_PASSWORD_ERROR: Final = ("a URL", "set it in PGPASSWORD, ~/.pgpass or a service file")
 
 
 def outcome(error: psycopg.Error) -> Definite | Undetermined:
-    """The exception for a failed statement.
+    """Convert the error of a failed statement to ``Definite`` or ``Undetermined``.
 
-    The SQLSTATE of an error decides, or its first two characters, the class (appendix A of PostgreSQL's
-    manual).  After most errors the server has undone the statement.  Some classes mean that the session
-    ends, or that the server is damaged, which may also happen after the commit: then the outcome is
-    unknown.
+    The classification uses the SQLSTATE code or its class, which is its first two characters (see
+    appendix A of the PostgreSQL manual). After most errors, the server has rolled back the
+    statement. Some classes mean that the session is ending or the server is damaged. Those can
+    occur after the commit, so the outcome is unknown.
 
     >>> outcome(psycopg.errors.DeadlockDetected("deadlock detected"))
     Definite('deadlock: 40P01 deadlock detected')
@@ -95,7 +95,7 @@ def outcome(error: psycopg.Error) -> Definite | Undetermined:
     detail = f"{state} {message}".strip()
     if not state:
         return Undetermined("connection-lost", detail)
-    # After FATAL and PANIC the session is gone, and its last commit may have been done.
+    # FATAL and PANIC end the session, and its last commit may have succeeded.
     if error.diag.severity_nonlocalized not in ("FATAL", "PANIC"):
         for code in (state, state[:2]):
             if code in _UNDETERMINED:
@@ -108,10 +108,10 @@ def outcome(error: psycopg.Error) -> Definite | Undetermined:
 
 
 class Connection:
-    """See ``sql.session.Connection``: each statement has a time limit.
+    """Implements ``sql.session.Connection``, with a timeout for each statement.
 
     Args:
-        confirms: another server may have been promoted, which the standbys know.
+        confirms: confirm reads through the standbys, because another server may have been promoted.
     """
 
     def __init__(
@@ -125,11 +125,11 @@ class Connection:
 
     @classmethod
     async def open(cls, server: str, timeout_s: float, *, confirms: bool = False) -> Connection:
-        """Connect to ``server``, a URL or connection string.
+        """Connect to ``server``, which is a URL or a connection string.
 
         Raises:
-            Definite: the server does not answer, or refuses the login.
-            HostError: it is too old.
+            Definite: the server does not respond, or rejects the login.
+            HostError: the server is too old.
         """
         try:
             async with asyncio.timeout(timeout_s):
@@ -138,14 +138,15 @@ class Connection:
                     server, autocommit=True, prepare_threshold=None, client_encoding="utf8"
                 )
         except TimeoutError:
-            raise Definite("no-connection", f"no answer within {timeout_s:g} s") from None
+            raise Definite("no-connection", f"no response within {timeout_s:g} s") from None
         except psycopg.OperationalError as error:
             raise _connection_error(error) from None
         if inner.info.server_version < _MIN_VERSION:
             await inner.close()
             version = inner.info.parameter_status("server_version")
             raise HostError(
-                f"--endpoints: PostgreSQL {version} has no ON CONFLICT; 9.5 or newer is needed"
+                f"a server in --endpoints runs PostgreSQL {version}, but splitbrain requires "
+                "9.5 or later for ON CONFLICT"
             )
         return cls(inner, timeout_s, confirms=confirms)
 
@@ -160,7 +161,9 @@ class Connection:
     async def commit(self) -> None:
         cursor = await self._execute("COMMIT")
         if cursor.statusmessage != "COMMIT":
-            raise Definite("aborted", f"the server answered {cursor.statusmessage}")
+            raise Definite(
+                "aborted", f"the server responded to COMMIT with {cursor.statusmessage}"
+            )
 
     async def _execute(
         self, statement: str | sql.Composed, *values: object
@@ -171,44 +174,44 @@ class Connection:
             async with asyncio.timeout(self._timeout_s):
                 cursor = await asyncio.shield(execution)
         except TimeoutError:
-            raise Undetermined("timeout", f"no answer within {self._timeout_s:g} s") from None
+            raise Undetermined("timeout", f"no response within {self._timeout_s:g} s") from None
         except psycopg.Error as error:
             raise outcome(error) from None
         finally:
             if not execution.done():
                 self._shut_down_socket()
                 await asyncio.wait([execution])
-                execution.exception()  # the lost connection: retrieved, so that asyncio does not log it
+                execution.exception()  # retrieve the error, so that asyncio does not log it
         if self._warnings:
             await self._inner.close()
             raise Undetermined("warning", "; ".join(self._warnings))
         return cursor
 
     def _record_warning(self, notice: psycopg.errors.Diagnostic) -> None:
-        """Record a warning: the server reports a commit as done that its standbys may lack.
+        """Record a warning, which can mean that a successful commit has not reached the standbys.
 
-        That happens when the wait for them is cancelled.  Other databases with this protocol warn of
-        other incomplete commits.
+        That happens when the wait for the standbys is cancelled. Compatible databases warn about
+        other kinds of incomplete commits.
         """
-        # PostgreSQL 9.5 has only the latter.
+        # PostgreSQL 9.5 reports only the localized severity.
         severity = notice.severity_nonlocalized or notice.severity
         if severity == "WARNING":
             fields = (notice.sqlstate, notice.message_primary, notice.message_detail)
             self._warnings.append(" ".join(field for field in fields if field))
 
     async def confirm(self) -> None:
-        """Confirm that the server that answered the reads so far was still the primary.
+        """Confirm that the server was still the primary when it served the preceding reads.
 
-        A commit waits until standbys have it, and with it all earlier commits.  A commit without
-        changes does not wait, so this one writes a message to the log.
+        A commit waits until the standbys have received it, and therefore all earlier commits. A
+        commit without changes does not wait, so this one writes a message to the log.
         """
         if self._confirms:
             await self.ask(_CONFIRM)
 
     def _shut_down_socket(self) -> None:
-        """Close the connection during a statement.
+        """Close the connection while a statement is running.
 
-        Cancelling the statement would wait for an answer of the server, which may be paused.
+        Cancelling the statement would wait for a response from the server, which may be paused.
         """
         with socket.socket(fileno=os.dup(self._inner.fileno())) as sock:
             sock.shutdown(socket.SHUT_RDWR)
@@ -221,17 +224,19 @@ def _connection_error(error: psycopg.OperationalError) -> Definite:
     message = " ".join(str(error).split())
     wants_password = error.pgconn is not None and error.pgconn.needs_password
     if wants_password or "password" in message:
-        remedy = "give the password by PGPASSWORD, ~/.pgpass or a service file"
+        remedy = "set the password in PGPASSWORD, ~/.pgpass or a service file"
         return Definite("no-login", f"{message}; {remedy}")
-    remedy = "is the server running, and are address, user and database right?"
+    remedy = (
+        "check that the server is running, and that the address, user and database are correct"
+    )
     return Definite("no-connection", f"{message}; {remedy}")
 
 
 def endpoints_of(spec: TestSpec) -> tuple[str, ...]:
-    """The URLs of ``--endpoints``, as ``psql`` accepts them; none if the test starts its own server.
+    """Return the URLs of ``--endpoints`` in ``psql`` syntax, or nothing if the test starts servers.
 
     Raises:
-        RequestError: one is not a URL of PostgreSQL, or contains a password.
+        RequestError: an address is not a PostgreSQL URL, or contains a password.
     """
     urls = addresses_of(spec, *_PASSWORD_ERROR)
     if any({"password", "sslpassword"} & _parse_url(url).keys() for url in urls):
@@ -239,12 +244,12 @@ def endpoints_of(spec: TestSpec) -> tuple[str, ...]:
     return urls
 
 
-def place_of(url: str) -> str:
-    """The host, port and database of a URL, for messages.
+def describe_url(url: str) -> str:
+    """Return the host, port and database of a URL, for use in messages.
 
-    >>> place_of("postgresql://me@db.example/test?sslmode=require")
+    >>> describe_url("postgresql://me@db.example/test?sslmode=require")
     'db.example:5432/test'
-    >>> place_of("postgresql://me@a:5433,b/test")
+    >>> describe_url("postgresql://me@a:5433,b/test")
     'a:5433,b:5432/test'
     """
     parts = _parse_url(url)
@@ -265,7 +270,7 @@ def _parse_url(url: str) -> Mapping[str, object]:
         parts = {}
     if not parts and url.rstrip("/") not in ("postgresql:", "postgres:"):
         raise RequestError(
-            "--endpoints: write each server as postgresql://USER@HOST:PORT/DATABASE, "
-            "joined by commas"
+            "invalid address in --endpoints: expected comma-separated URLs of the form "
+            "postgresql://USER@HOST:PORT/DATABASE"
         )
     return parts

@@ -1,8 +1,8 @@
-"""The system ``postgres``: servers that the test starts, or by ``--endpoints`` existing ones.
+"""The ``postgres`` system.
 
-It starts a primary and its standbys, or a single server, one on each node.  Existing servers get no
-faults, because splitbrain does not control their processes; the test writes to a schema that it drops
-at the end.
+The test either starts one server on each node (a single server, or a primary with standbys), or
+uses existing servers. It cannot inject faults into existing servers, because it does not control
+their processes. On those, it writes to a new schema, which it drops at the end.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from splitbrain.systems.existing_system import (
     ReplicationOptions,
     may_have_failed,
     reads_own_node,
-    refuse_faults,
+    reject_faults,
     reject_read_from,
     reject_value,
 )
@@ -40,14 +40,14 @@ from splitbrain.systems.postgres.launch import PASSWORD, USER
 from splitbrain.systems.program import (
     ON_THIS_MACHINE,
     need_driver,
-    refuse_existing_containers,
+    reject_existing_containers,
 )
 from splitbrain.systems.sql.guarantees import (
     FAULT_MODEL,
     by_isolation,
+    has_setting,
     is_late,
     isolation_of,
-    says,
 )
 from splitbrain.systems.sql.running import ExistingServers, Started
 
@@ -57,31 +57,31 @@ _ISOLATION: Final[Mapping[str, str]] = {
     "read-committed": "read-committed",
     "read-uncommitted": "read-committed",
 }
-"""PostgreSQL's isolation levels, each with the consistency model that it promises."""
+"""Maps each isolation level to the consistency model that it guarantees."""
 _REPLICATION: Final = ("synchronous", "asynchronous")
 
 
 class PostgresOptions(FailoverOptions, ReplicationOptions, owner="postgres"):
     synchronous_commit: Literal["on", "off"] = option(
         "on",
-        "With off, servers that the test starts acknowledge a commit before it is on disk, so a kill "
-        "may lose it.",
+        "The synchronous_commit setting of the servers that splitbrain starts. With off, a "
+        "commit is acknowledged before it is on disk, so a kill may lose it.",
     )
     fsync: Literal["on", "off"] = option(
         "on",
-        "With off, servers that the test starts never sync, so a power loss may lose commits or "
-        "corrupt the database.",
+        "The fsync setting of the servers that splitbrain starts. With off, a power loss "
+        "may lose commits or corrupt the database.",
     )
 
 
 class Postgres(DatabaseSystem):
-    """PostgreSQL: servers that the test starts, or by --endpoints one that runs already."""
+    """PostgreSQL servers that splitbrain starts, or an existing database (--endpoints)."""
 
     name = "postgres"
     isolation = tuple(_ISOLATION)
     needs: Mapping[str, str] = {"postgres": "postgresql"}
-    data_files = ("database/pg_wal/0*", "database/base/*/16*")  # the log, and tables of users
-    election_s = 1.0  # within which a killed server is back, also on a busy disk
+    data_files = ("database/pg_wal/0*", "database/base/*/16*")  # the WAL and user tables
+    election_s = 1.0  # enough for a killed server to restart, even on a busy disk
     fault_model = FAULT_MODEL
 
     def __init__(self) -> None:
@@ -89,24 +89,24 @@ class Postgres(DatabaseSystem):
         self.login = {"PGUSER": USER, "PGPASSWORD": self._password, "PGDATABASE": "postgres"}
 
     def election_timeout_s(self, spec: TestSpec) -> float:
-        """About how long it takes until clients are served again after a failure."""
+        """Return roughly how long it takes after a failure until clients are served again."""
         if len(spec.nodes) == 1 or has_endpoints(spec):
             return self.election_s
         return self.election_s + group_of(spec).patience_s
 
     def withstands(self, spec: TestSpec) -> Mapping[Fault, Limit]:
-        """The fault model: a single server also withstands a loss of power, and failing disks."""
+        """Return the tolerated faults. A single server also tolerates power loss and disk faults."""
         if len(spec.nodes) > 1:
             return self.fault_model
         return {**self.fault_model, **dict.fromkeys((Fault.POWER, *DISK_FAULTS), Limit())}
 
     def level(self, spec: TestSpec) -> str:
-        """What transactions promise at the test's setting.
+        """Return the consistency model that transactions guarantee with the test's options.
 
-        On a single server every commit is visible before it is acknowledged.  Existing servers may be
-        standbys with a lag: there each client is only sure to read its own writes.
-        A standby applies commits late and in the order of the log, in which they need not have become
-        visible on the primary: a long fork.
+        On a single server, every commit is visible before it is acknowledged. Existing servers may
+        be lagging standbys, so a client is only guaranteed to read its own writes. A standby
+        applies commits late and in log order. That order can differ from the one in which they
+        became visible on the primary, which allows a long fork.
         """
         level = _ISOLATION[isolation_of(spec)]
         if has_endpoints(spec):
@@ -118,26 +118,26 @@ class Postgres(DatabaseSystem):
     def explain(
         self, spec: TestSpec, kind: str, settings: Mapping[str, str] | None = None
     ) -> str:
-        """Which setting of the servers explains an anomaly of that kind."""
+        """Describe the server setting that explains this kind of anomaly, or return ""."""
         allowed = by_isolation(spec, kind, self.level(spec))
         return allowed or cause_of(spec, kind, settings or {})
 
     def validate(self, spec: TestSpec) -> None:
-        """Refuse an impossible test before anything is started.
+        """Reject an invalid test before anything is started.
 
         Raises:
-            RequestError: addresses that are invalid or contain a password; an unknown value of
-                read-from.
+            RequestError: an address is invalid or contains a password, or the value of read-from is
+                not supported.
             NotInstalled: the driver or the server is missing.
-            Unsupported: a fault or substrate that is impossible here.
+            Unsupported: a requested fault or substrate is not supported.
         """
         need_driver("psycopg", "postgres")
         from splitbrain.systems.postgres.session import endpoints_of
 
         if endpoints_of(spec):
-            refuse_faults(spec)
+            reject_faults(spec)
             return
-        refuse_existing_containers(spec, "PostgreSQL")
+        reject_existing_containers(spec, "PostgreSQL")
         self.refuse_control(spec)
         reject_read_from(spec, "PostgreSQL")
         reject_value(
@@ -147,7 +147,7 @@ class Postgres(DatabaseSystem):
             find_binaries(several=len(spec.nodes) > 1)
 
     def program(self, spec: TestSpec, node: Node, links: Mapping[str, str]) -> Program:
-        """What the node runs; a restart finds the database of the first start."""
+        """Return the node's command. A restart reuses the database from the first start."""
         options = PostgresOptions.of(spec)
         settings = [
             f"synchronous_commit={options.synchronous_commit}",
@@ -174,8 +174,8 @@ class Postgres(DatabaseSystem):
         from splitbrain.systems.postgres.session import (
             DIALECT,
             Connection,
+            describe_url,
             endpoints_of,
-            place_of,
         )
 
         timeout_s = self.op_timeout_s(spec)
@@ -189,9 +189,9 @@ class Postgres(DatabaseSystem):
             return Connection.open(servers[node], timeout_s)
 
         if urls:
-            addresses = {name: place_of(url) for name, url in servers.items()}
+            addresses = {name: describe_url(url) for name, url in servers.items()}
             existing_servers = ExistingServers(self, spec, testbed, DIALECT, connect, addresses)
-            await existing_servers.look()
+            await existing_servers.check_logins()
             return existing_servers
         running: Started
         if len(spec.nodes) > 1:
@@ -204,7 +204,7 @@ class Postgres(DatabaseSystem):
         return running
 
     def _server(self, address: str) -> str:
-        """The connection string; it overrides PG* variables, which are for the user's own servers."""
+        """Return a connection string that overrides the user's PG* environment variables."""
         host, port = split_address(address)
         return (
             f"host={host} hostaddr={host} port={port} dbname=postgres user={USER} "
@@ -223,11 +223,11 @@ def group_of(spec: TestSpec) -> Group:
 
 
 def find_binaries(*, several: bool = False) -> str:
-    """The directory of PostgreSQL's programs on this machine; see ``launch.find_binaries``.
+    """Return the directory of PostgreSQL's programs on this machine. See ``launch.find_binaries``.
 
     Raises:
-        NotInstalled: there is none.
-        Unsupported: it is too old for several nodes.
+        NotInstalled: PostgreSQL is not installed.
+        Unsupported: the installed version is too old for several nodes.
     """
     try:
         return launch.find_binaries(several=several)
@@ -238,39 +238,40 @@ def find_binaries(*, several: bool = False) -> str:
 
 
 def cause_of(spec: TestSpec, kind: str, settings: Mapping[str, str]) -> str:
-    """Why servers with these settings may show an anomaly of that kind; empty if none explains it.
+    """Describe the setting in ``settings`` that explains this kind of anomaly, or return "".
 
     >>> spec = TestSpec(workload="register", nemesis=("kill",), nodes=("n1",))
     >>> cause_of(spec, "lost-write", {"synchronous_commit": "off"})
-    'with synchronous_commit=off a commit is acknowledged before it is on disk, and a kill may lose it'
+    'with synchronous_commit=off, a commit is acknowledged before it is on disk, so a kill may lose
+    it'
     >>> cause_of(spec, "lost-write", {"synchronous_commit": "on"})
     ''
     """
-    may_lose_unsynced = says(settings, "fsync", "off") and may_have_failed(spec, "power")
+    may_lose_unsynced = has_setting(settings, "fsync", "off") and may_have_failed(spec, "power")
     if may_lose_unsynced and kind == NODE_CRASH:
-        return "with fsync=off a crash of the machine may damage the database"
+        return "with fsync=off, a power loss may corrupt the database"
     if not is_late(kind):
         return ""
     if len(spec.nodes) > 1 and reads_own_node(spec):
         return "read-from=eventual reads from standbys, which lag behind the primary"
     existing = has_endpoints(spec)
-    if existing and says(settings, "in_hot_standby", "on"):
+    if existing and has_setting(settings, "in_hot_standby", "on"):
         return "one of the servers is a standby, which lags behind the primary"
-    if says(settings, "synchronous_commit", "off") and may_have_failed(spec, "kill", "power"):
+    if has_setting(settings, "synchronous_commit", "off") and may_have_failed(
+        spec, "kill", "power"
+    ):
         return (
-            "with synchronous_commit=off a commit is acknowledged before it is on disk, and "
+            "with synchronous_commit=off, a commit is acknowledged before it is on disk, so "
             "a kill may lose it"
         )
     has_standbys = len(spec.nodes) > 1 or existing
     if has_standbys and may_have_failed(spec, "kill", "pause", "partition", "one-way"):
         for name, value in (("synchronous_standby_names", ""), ("synchronous_commit", "local")):
-            if says(settings, name, value):
+            if has_setting(settings, name, value):
                 return (
-                    f"with {name}={value or chr(39) * 2} a commit waits for no standby, and a "
-                    "standby that is promoted may lack it"
+                    f"with {name}={value or chr(39) * 2}, a commit does not wait for any "
+                    "standby, so it may be missing from a standby that is promoted"
                 )
     if may_lose_unsynced:
-        return (
-            "with fsync=off a commit may not be on disk, and a crash of the machine may lose it"
-        )
+        return "with fsync=off, a commit may not be on disk, so a power loss may lose it"
     return ""

@@ -1,9 +1,9 @@
-"""RabbitMQ: a cluster that the test starts, or existing brokers.
+"""Tests RabbitMQ, either as a cluster that splitbrain starts or as existing brokers.
 
-system.py    the system: its fault model, and what a node runs
-settings.py  its options, and the version and settings of a broker
-session.py   the operations on queues, and their errors
-running.py   the test's own cluster, and existing brokers
+system.py    the system, its fault model and its command line
+settings.py  options, and the version and settings of a broker
+session.py   queue operations and error classification
+running.py   a started cluster, and existing brokers
 """
 
 from splitbrain.systems.rabbitmq.settings import RabbitOptions

@@ -1,4 +1,4 @@
-"""A cluster that the test has started, and existing brokers."""
+"""Running RabbitMQ brokers, either started by the test or given with ``--endpoints``."""
 
 from __future__ import annotations
 
@@ -27,11 +27,11 @@ from splitbrain.systems.rabbitmq.settings import (
 )
 from splitbrain.systems.sessions import closing
 
-PASSWORD: Final = "RABBITMQ_DEFAULT_PASS"  # noqa: S105 - a name
-"""The environment variable; a broker's container takes it, too."""
+PASSWORD: Final = "RABBITMQ_DEFAULT_PASS"  # noqa: S105  # this is the name of a variable
+"""The environment variable with the password. RabbitMQ's container image uses the same one."""
 
 _GUEST: Final = "guest"
-"""User and password of a broker that was not configured."""
+"""RabbitMQ's default user name and password."""
 
 _POLL_S: Final = 0.1
 _PROBE_QUEUE: Final = "healed"
@@ -39,11 +39,12 @@ _LOG_LINES: Final = 200
 
 
 class Cluster(Running):
-    """A cluster that the test has started.
+    """A cluster that the test started.
 
     Args:
-        broker: how to log in, without an address.
-        heals: after a partition the queues of one side replace those of the other, which takes time.
+        broker: the credentials, without an address.
+        heals: after a partition, the queues of one side replace those of the other, which takes
+            time.
     """
 
     def __init__(
@@ -63,20 +64,20 @@ class Cluster(Running):
         self._healing: asyncio.Task[None] | None = None
 
     async def ready(self) -> None:
-        """Log in at each node, which is possible once it has joined the cluster.
+        """Log in to each node, which succeeds once the node has joined the cluster.
 
         Raises:
-            HostError: this version of RabbitMQ cannot do what the test asks for.
-            NodeFailed: a node has ended.
+            HostError: this version of RabbitMQ does not support the test's options.
+            NodeFailed: a node has exited.
         """
         for node in self._testbed.nodes:
             while not await self._serves(node):
                 try:
                     self.raise_crash()
                 except NodeFailed:
-                    # Perhaps because of a setting that this version does not support.
+                    # The cause may be a setting that this version does not support.
                     log = await self._testbed.nodes[node].log_tail(_LOG_LINES)
-                    self._refuse(node, logged_version("\n".join(log)))
+                    self._check_version(node, logged_version("\n".join(log)))
                     raise
                 await asyncio.sleep(_POLL_S)
 
@@ -87,17 +88,17 @@ class Cluster(Running):
         except (aiormq.AMQPError, OSError, TimeoutError):
             return False
         await session.close()
-        self._refuse(node, session.version)
+        self._check_version(node, session.version)
         return True
 
-    def _refuse(self, node: str, version: Version) -> None:
+    def _check_version(self, node: str, version: Version) -> None:
         refuse_version(node, version, self._spec.options, started=True)
 
     async def server_versions(self) -> Sequence[str]:
         return await _versions_of(map(self._broker_at, self._testbed.nodes), self._ledger)
 
     async def settings(self) -> Mapping[str, str]:
-        """The settings of the first node; all nodes have the same."""
+        """Return the settings of the first node, which are the same on all nodes."""
         node = next(iter(self._testbed.nodes.values()))
         name = member_name(node.name, node.address, self._spec)
         return await settings_of(
@@ -111,7 +112,7 @@ class Cluster(Running):
         return await Session(brokers, self._ledger, has_healed).open()
 
     async def _has_healed(self) -> bool:
-        """Whether the cluster has healed; asked only after the last fault."""
+        """Whether the cluster has healed. This is called only after the last fault."""
         if self._healing is None:
             self._healing = asyncio.create_task(self._await_healing())
         done, _ = await asyncio.wait([self._healing], timeout=self._broker.timeout_s)
@@ -124,7 +125,7 @@ class Cluster(Running):
             await asyncio.sleep(_POLL_S)
 
     async def _nodes_agree(self) -> bool:
-        """Whether all nodes know a queue that one of them declares; in a partition they do not."""
+        """Whether a queue declared on one node exists on all others, which a partition prevents."""
         first, *others = (
             Session([self._broker_at(node)], self._ledger) for node in self._testbed.nodes
         )
@@ -148,10 +149,10 @@ class Cluster(Running):
 
 
 class ExistingBrokers(ExistingSystem):
-    """Brokers that keep running after the test, which deletes its queues.
+    """Existing brokers. The test deletes its queues at the end.
 
     Args:
-        broker: the defaults for the login; endpoints override them.
+        broker: the default connection settings, which each endpoint overrides.
     """
 
     def __init__(
@@ -166,10 +167,10 @@ class ExistingBrokers(ExistingSystem):
         return await _versions_of(self._brokers.values(), self._ledger)
 
     async def ready(self) -> None:
-        """Read from a queue at every broker.
+        """Read from a queue on every broker.
 
         Raises:
-            HostError: one does not answer, or refuses the login.
+            HostError: a broker does not respond, or rejects the login.
         """
         for endpoint in self.endpoints.values():
             session = await self._open(endpoint)
@@ -177,9 +178,7 @@ class ExistingBrokers(ExistingSystem):
                 refuse_version(endpoint.address, session.version, self._options, started=False)
                 await session.drain(f"{self.prefix}ready")
             except (Definite, Undetermined) as error:
-                raise HostError(
-                    f"{endpoint.address} refuses to open a queue: {error}"
-                ) from None
+                raise HostError(f"cannot open a queue at {endpoint.address}: {error}") from None
             finally:
                 await session.close()
 
@@ -191,14 +190,14 @@ class ExistingBrokers(ExistingSystem):
             return await Session([self._brokers[endpoint.url]], self._ledger).open()
         except aiormq.exceptions.ProbableAuthenticationError as error:
             message = (
-                f"cannot log in at {endpoint.address}: {error}; give the password by {PASSWORD}"
+                f"cannot log in to {endpoint.address}: {error}; set the password in {PASSWORD}"
             )
             raise HostError(message) from None
         except (aiormq.AMQPError, OSError, TimeoutError) as error:
-            detail = " ".join(str(error).split()) or "no answer in time"
+            detail = " ".join(str(error).split()) or "the connection timed out"
             raise HostError(
-                f"{endpoint.address} does not serve: {detail}; is the broker running, and are address "
-                "and virtual host right?"
+                f"cannot use the broker at {endpoint.address}: {detail}. Check that it is "
+                "running, and that the address and virtual host are correct."
             ) from None
 
     async def _delete(self, endpoint: Endpoint, prefix: str) -> None:

@@ -1,4 +1,4 @@
-"""The vocabulary ``queue`` over one connection, without any retries or automatic reconnects."""
+"""The ``queue`` session for RabbitMQ. It uses one connection, and never retries a request."""
 
 from __future__ import annotations
 
@@ -33,23 +33,23 @@ _POLL_S: Final = 0.05
 
 T = TypeVar("T")
 HEARTBEAT_S: Final = 2
-"""After twice as long without a heartbeat the broker closes the connection."""
+"""The broker closes a connection after twice this time without a heartbeat."""
 _PERSISTENT: Final = 2
 _DELIVERY_LIMIT_SINCE: Final = (4,)
-"""Since this version a quorum queue by default drops a message that was requeued 20 times."""
+"""From this version on, a quorum queue by default drops a message that was requeued 20 times."""
 
 
 class Ledger:
-    """The queues, and until when clients may hold messages of them.
+    """Tracks the queues, and until when clients may still hold messages from them.
 
-    The broker requeues an unacknowledged message only when it notices that its consumer is gone.  Until
-    then the queue looks empty, but is not.
+    The broker requeues an unacknowledged message only when it detects that the consumer is gone.
+    Until then, the queue looks empty although it is not.
 
     Args:
-        notices_s: how long the broker needs at most to notice that a client is gone.
+        notices_s: the maximum time that the broker needs to detect that a client is gone.
 
     Attributes:
-        queues: all that were ever declared.
+        queues: every queue that was ever declared.
     """
 
     def __init__(self, notices_s: float) -> None:
@@ -60,7 +60,7 @@ class Ledger:
 
     @contextmanager
     def taking(self, queue: str) -> Iterator[None]:
-        """Wraps the taking of messages: after an error the client may still hold one."""
+        """Track a dequeue or drain. After an error, the client may still hold a message."""
         self._takes_in_flight[queue] += 1
         try:
             yield
@@ -73,7 +73,7 @@ class Ledger:
             self._takes_in_flight[queue] -= 1
 
     async def given_back(self, queue: str) -> None:
-        """Wait until no client holds messages of the queue."""
+        """Wait until no client holds messages from the queue."""
         loop = asyncio.get_running_loop()
         while True:
             remaining_s = self._requeued_by_s.get(queue, 0.0) - loop.time()
@@ -83,11 +83,11 @@ class Ledger:
 
 
 def outcome(error: BaseException) -> Definite | Undetermined:
-    """The exception for a failed call.
+    """Convert a failed call to ``Definite`` or ``Undetermined``.
 
-    A message that the broker *returns* was not routed to any queue.  After a *nack* the outcome is
-    unknown: the broker sends it when the queue's process has ended, and then a mirror may have the
-    message.
+    A message that the broker *returns* was not routed to any queue. After a *nack*, the outcome is
+    unknown. The broker sends a nack when the queue's process has exited, and a mirror may then have
+    the message.
 
     >>> outcome(AMQPConnectionError("Server connection reset"))
     Undetermined('connection-lost: Server connection reset')
@@ -104,16 +104,16 @@ def outcome(error: BaseException) -> Definite | Undetermined:
     return Undetermined("unknown-error", f"{type(error).__name__}: {detail}")
 
 
-# The failed operation reports why a connection ended.
+# Silence the driver's log, because failed operations already record the reason.
 logging.getLogger("aiormq").addHandler(logging.NullHandler())
 
 
 class Broker(msgspec.Struct, frozen=True, kw_only=True):
-    """How to log in at a node.
+    """The connection settings for one broker.
 
     Attributes:
-        timeout_s: how long a client waits for one answer.
-        arguments: of each queue when it is declared.
+        timeout_s: the timeout for one response.
+        arguments: the arguments with which queues are declared.
     """
 
     host: str = ""
@@ -127,7 +127,7 @@ class Broker(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class _Transport(TransportFactory):
-    """Opens the TCP connection, and keeps it, so that it can be dropped at once."""
+    """Opens the TCP connection, and keeps a reference so that it can be aborted immediately."""
 
     def __init__(self, broker: Broker) -> None:
         self._broker = broker
@@ -148,18 +148,18 @@ class _Transport(TransportFactory):
 
 
 class Session:
-    """See ``contracts.workload.Queues``.
+    """Implements ``contracts.workload.Queues``.
 
-    The broker requeues an unacknowledged message when the connection ends.  So a ``dequeue`` that fails
-    before its acknowledgement has taken nothing.
+    The broker requeues an unacknowledged message when the connection closes. A ``dequeue`` that
+    fails before its acknowledgement has therefore removed nothing.
 
     Args:
-        brokers: the client's own, and the others, which it uses while its own refuses connections.
+        brokers: the client's own broker, followed by fallbacks for when it is unreachable.
         ledger: shared by all sessions.
-        whole: returns whether the cluster has healed; no queue is drained before that.
+        whole: returns whether the cluster has healed. No queue is drained before then.
 
     Attributes:
-        version: of the current broker; empty if it is unknown.
+        version: the major and minor version of the current broker, or () if unknown.
         release: its full version, such as "3.10.8".
     """
 
@@ -181,12 +181,12 @@ class Session:
         self._declared: set[str] = set()
 
     async def open(self) -> Session:
-        """Log in at the first broker that accepts.
+        """Log in to the first broker that accepts the connection.
 
         Raises:
-            aiormq.AMQPError: the last one refuses the login.
-            OSError: it cannot be reached.
-            TimeoutError: no answer in time.
+            aiormq.AMQPError: the last broker rejected the login.
+            OSError: the last broker is unreachable.
+            TimeoutError: the last broker did not respond in time.
         """
         for broker in self._brokers:
             try:
@@ -254,7 +254,7 @@ class Session:
             while (delivery := await self._get(channel, queue)) is not None:
                 deliveries.append(delivery)
                 if now() > deadline:
-                    # Stop before the harness's own limit, which would lose the elements.
+                    # Stop before the harness's time limit, which would lose the elements.
                     await self._acknowledge(channel, deliveries)
                     raise Taken("unfinished", [element for _, element in deliveries])
             await self._acknowledge(channel, deliveries)
@@ -264,7 +264,7 @@ class Session:
         await self._channel_for(queue)
 
     async def knows(self, queue: str) -> bool:
-        """Whether the queue exists, without declaring it."""
+        """Return whether the queue exists, without creating it."""
         channel = await self._open_channel()
         try:
             await self._ask(channel.queue_declare(queue, passive=True))
@@ -281,8 +281,8 @@ class Session:
         self._disconnect()
 
     async def _get(self, channel: AbstractChannel, queue: str) -> tuple[int, Any] | None:
-        """A message with its delivery tag; None if the queue is empty."""
-        message = await self._ask_harmless(channel.basic_get(queue))
+        """Return the delivery tag and the element of one message, or None if the queue is empty."""
+        message = await self._request_without_effect(channel.basic_get(queue))
         if message.delivery_tag is None:
             return None
         try:
@@ -294,7 +294,7 @@ class Session:
     async def _acknowledge(
         self, channel: AbstractChannel, deliveries: list[tuple[int, Any]]
     ) -> None:
-        """Acknowledge, and wait for the reply to another request: acknowledgements have none."""
+        """Acknowledge messages. Acknowledgements have no reply, so wait for another request's."""
         if not deliveries:
             return
         try:
@@ -305,7 +305,7 @@ class Session:
             raise Taken("unacknowledged", elements, str(error)) from None
 
     async def _channel_for(self, queue: str) -> AbstractChannel:
-        """A channel on which the queue has been declared."""
+        """Return a channel on which the queue has been declared."""
         channel = await self._open_channel()
         if queue not in self._declared:
             arguments = dict(self._brokers[0].arguments)
@@ -315,7 +315,7 @@ class Session:
             ):
                 arguments["x-delivery-limit"] = -1
             declaration = channel.queue_declare(queue, durable=True, arguments=arguments)
-            await self._ask_harmless(declaration)
+            await self._request_without_effect(declaration)
             self._declared.add(queue)
             self._ledger.queues.add(queue)
         return channel
@@ -329,24 +329,24 @@ class Session:
         assert self._channel is not None
         return self._channel
 
-    async def _ask_harmless(self, call: Awaitable[T]) -> T:
-        """Send a request without effect on messages, so that a lost reply is a certain failure."""
+    async def _request_without_effect(self, call: Awaitable[T]) -> T:
+        """Send a request that does not affect messages, so that a lost reply is a definite failure."""
         try:
             return await self._ask(call)
         except Undetermined as error:
             raise Definite(error.code, error.detail) from None
 
     async def _ask(self, call: Awaitable[T]) -> T:
-        """The reply; without one the connection is closed.
+        """Return the reply to a call, or close the connection if there is none.
 
-        The driver ends calls on a lost connection by cancelling them, which must not look like a
-        cancellation of ours.
+        The driver cancels pending calls when it loses the connection. That must not look like a
+        cancellation of the current task.
         """
         request = asyncio.ensure_future(call)
         try:
             await asyncio.wait([request], timeout=self._timeout_s)
             if not request.done():
-                raise Undetermined("timeout", f"no answer within {self._timeout_s:g} s")
+                raise Undetermined("timeout", f"no response within {self._timeout_s:g} s")
             if request.cancelled():
                 raise Undetermined("connection-lost")
             error = request.exception()

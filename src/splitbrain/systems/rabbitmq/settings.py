@@ -1,6 +1,7 @@
-"""The options of RabbitMQ, the version and settings of a broker, and which of them fit together.
+"""The options of RabbitMQ, and checks of a broker's version and settings against them.
 
-AMQP returns the version.  The settings need an Erlang process on the node of a broker.
+The version is available over AMQP. Reading the settings requires an Erlang process on the broker's
+node.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ Version = tuple[int, ...]
 _QUORUM_QUEUES: Final = (3, 8)
 _NO_MIRRORS: Final = (4,)
 _NO_PARTITION_HANDLING: Final = (4, 2)
-"""Since then new clusters keep their metadata in Khepri, which needs a majority."""
+"""From this version on, new clusters store their metadata in Khepri, which requires a majority."""
 
 _RPC_TIMEOUT_S: Final = 15.0
 _SETTINGS_SCRIPT: Final = """
@@ -40,27 +41,28 @@ halt().
 class RabbitOptions(Options, owner="rabbitmq"):
     queue_type: Literal["quorum", "classic"] = option(
         "quorum",
-        "Type of the queues. Classic queues are mirrored if the test starts the cluster.",
+        "Type of the queues. Classic queues are mirrored if splitbrain starts the cluster.",
     )
     partition_handling: Literal["pause_minority", "autoheal", "ignore"] = option(
         "pause_minority",
-        "The setting cluster_partition_handling of brokers that the test starts.",
+        "The cluster_partition_handling setting of the brokers that splitbrain starts.",
     )
     net_ticktime_s: int = option(
         2,
-        "Seconds after which brokers that the test starts consider a silent node to be down.",
+        "Seconds after which the brokers that splitbrain starts consider an unresponsive "
+        "node to be down.",
         between=(1, 600),
     )
 
 
 def release_of(properties: Mapping[str, Any]) -> str:
-    """The full version in the server properties of a login; empty if there is none."""
+    """Return the full version from a connection's server properties, or ""."""
     version = properties.get("version", "")
     return version.decode() if isinstance(version, bytes) else str(version)
 
 
 def version_of(properties: Mapping[str, Any]) -> Version:
-    """The version in the server properties of a login; empty if there is none.
+    """Return the major and minor version from a connection's server properties, or ().
 
     >>> version_of({"product": "RabbitMQ", "version": "4.1.0-rc.1"})
     (4, 1)
@@ -71,7 +73,7 @@ def version_of(properties: Mapping[str, Any]) -> Version:
 
 
 def logged_version(log: str) -> Version:
-    """The version in a broker's log; empty if there is none.
+    """Return the major and minor version from a broker's log, or ().
 
     >>> logged_version("2026-01-02 [info] <0.1.0>  Starting RabbitMQ 4.0.5 on Erlang 26.2")
     (4, 0)
@@ -83,42 +85,44 @@ def logged_version(log: str) -> Version:
 def refuse_version(
     place: str, version: Version, option: Mapping[str, Any], *, started: bool
 ) -> None:
-    """Refuse a broker whose version does not support the test's options.
+    """Reject a broker whose version does not support the test's options.
 
     Args:
-        place: the broker, for the message.
-        version: of the broker; empty: unknown, which is accepted.
-        option: the options of the test's spec.
-        started: by the test, which then mirrors classic queues.
+        place: the name of the broker, for use in the message.
+        version: the broker's version. An empty (unknown) version is accepted.
+        option: the test's options.
+        started: whether the test started the broker, in which case it mirrors classic queues.
 
     Raises:
-        HostError: it does not.
+        HostError: the version does not support an option.
     """
     if not version:
         return
     options = RabbitOptions.of(option)
     kind, handling = options.queue_type, options.partition_handling
     if kind == "quorum" and version < _QUORUM_QUEUES:
-        problem = "has no quorum queues; choose --option queue-type=classic"
+        problem = "has no quorum queues. Use --option queue-type=classic."
     elif started and kind == "classic" and version >= _NO_MIRRORS:
-        problem = "has no mirrored queues; leave out queue-type=classic, or install RabbitMQ 3"
+        problem = "has no mirrored queues. Remove queue-type=classic, or install RabbitMQ 3."
     elif started and handling != "pause_minority" and version >= _NO_PARTITION_HANDLING:
-        problem = f"ignores partition-handling={handling}; leave it out, or install RabbitMQ 3"
+        problem = (
+            f"ignores partition-handling={handling}. Remove that option, or install RabbitMQ 3."
+        )
     else:
         return
     raise HostError(f"{place} runs RabbitMQ {'.'.join(map(str, version))}, which {problem}")
 
 
 async def settings_of(node: Node, *, name: str, port: str) -> Mapping[str, str]:
-    """How a running broker handles partitions, and whether a policy mirrors its classic queues.
+    """Query how a broker handles partitions, and whether a policy mirrors its classic queues.
 
     Args:
-        node: where it runs, with its cookie in the data directory.
-        name: of the broker, as Erlang knows it.
-        port: for the communication between brokers.
+        node: the broker's node, which has the Erlang cookie in its data directory.
+        name: the broker's Erlang node name.
+        port: the port for communication between brokers.
 
     Raises:
-        HostError: it does not answer.
+        HostError: the broker does not respond.
     """
     launch = ("sh", "-c", 'HOME=$0 ERL_CRASH_DUMP_SECONDS=0 exec erl "$@"', node.data_dir)
     flags = (
@@ -130,12 +134,12 @@ async def settings_of(node: Node, *, name: str, port: str) -> Mapping[str, str]:
     lines = result.out.decode().splitlines()
     if result.code or not lines:
         detail = " ".join((result.out + result.err).decode(errors="replace").split())
-        raise HostError(f"{name} does not report its settings: {detail}")
+        raise HostError(f"cannot read the settings of {name}: {detail}")
     return dict(line.split("=", 1) for line in lines)
 
 
 def member_name(node: str, address: str, spec: TestSpec) -> str:
-    """The name by which brokers know a node; on ``local`` each has a loopback address of its own."""
+    """Return a node's Erlang name. On ``local``, each node has its own loopback address."""
     host, port = split_address(address)
     if spec.substrate == "local":
         host = f"127.{port >> 8}.{port & 255}.1"

@@ -1,4 +1,4 @@
-"""RabbitMQ as a system under test."""
+"""The ``rabbitmq`` system."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from splitbrain.env import Pacer
 from splitbrain.env.random import Random
 from splitbrain.substrates.addresses import split_address
 from splitbrain.systems.endpoints import endpoints_of, has_endpoints
-from splitbrain.systems.existing_system import DatabaseSystem, refuse_faults
+from splitbrain.systems.existing_system import DatabaseSystem, reject_faults
 from splitbrain.systems.program import need_driver
 from splitbrain.systems.rabbitmq.settings import RabbitOptions, member_name
 
@@ -32,13 +32,13 @@ server=/usr/lib/rabbitmq/bin/rabbitmq-server
 [ -x "$server" ] || server=rabbitmq-server
 exec "$server"
 """
-"""Debian's wrapper switches to its service's user and directories, unlike the server's own script."""
+"""Runs the server's own script, because Debian's wrapper switches to the service's user and paths."""
 
 _HANDLING_EFFECTS: Final = {
     "autoheal": "restarts the smaller side, which loses its messages",
     "ignore": "leaves messages on one side that the other does not have",
     "pause_minority": (
-        "pauses the smaller side only after it has detected the partition (net-ticktime-s)"
+        "pauses the smaller side only after it detects the partition (net-ticktime-s)"
     ),
 }
 """What each value of partition-handling does in a partition."""
@@ -48,7 +48,7 @@ _MARGIN_S: Final = 1.0
 
 
 class RabbitMQ(DatabaseSystem):
-    """RabbitMQ: a cluster that the test starts, or by --endpoints one that runs already."""
+    """A RabbitMQ cluster that splitbrain starts, or existing brokers (--endpoints)."""
 
     name = "rabbitmq"
     vocabularies = frozenset({"queue"})
@@ -62,18 +62,18 @@ class RabbitMQ(DatabaseSystem):
         self._cookie = secrets.token_hex(16)
 
     def election_timeout_s(self, spec: TestSpec) -> float:
-        """How long a partition lasts for clients: until it is detected, and the broker has rejoined."""
+        """Return the time to detect a partition plus the time for a broker to rejoin."""
         return _detection_s(spec) + _REJOIN_S
 
     def default_op_timeout_s(self, spec: TestSpec) -> float:
         return 2 * _detection_s(spec)
 
     def level(self, spec: TestSpec) -> str:
-        """A lost acknowledgement causes a redelivery."""
+        """Return ``at-least-once``, because a lost acknowledgement causes a redelivery."""
         return "at-least-once"
 
     def withstands(self, spec: TestSpec) -> Mapping[Fault, Limit]:
-        """Faults that lose no confirmed message; mirrored queues lose some in a partition."""
+        """Return the faults that lose no confirmed message. Partitions do so for mirrored queues."""
         if RabbitOptions.of(spec).queue_type != "classic":
             return self.fault_model
         return {Fault.KILL: Limit(nodes="minority"), Fault.CLIENT_LINKS: Limit()}
@@ -81,19 +81,20 @@ class RabbitMQ(DatabaseSystem):
     def explain(
         self, spec: TestSpec, kind: str, settings: Mapping[str, str] | None = None
     ) -> str:
-        """Why confirmed messages may be lost, by how the brokers handle partitions."""
-        if settings is None:  # an old run, whose brokers were not asked for them
+        """Explain lost messages by the way in which the brokers handle partitions."""
+        if settings is None:  # old runs did not record the settings
             settings = {} if has_endpoints(spec) else _initial_settings(spec)
         handling = settings.get("partition-handling", "")
         if kind != "lost-element" or handling not in _HANDLING_EFFECTS:
             return ""
         if RabbitOptions.of(spec).queue_type == "classic":
             cause = (
-                "in a partition each side promotes a mirror of the queue and confirms messages"
+                "during a partition, each side promotes a mirror of the queue and confirms "
+                "messages"
             )
             explains = settings["mirrored"] == "true"
         else:
-            cause = "a queue that is declared in a partition exists on one side only"
+            cause = "a queue that is declared during a partition exists on only one side"
             explains = handling != "pause_minority"
         return (
             f"{cause}; partition-handling={handling} {_HANDLING_EFFECTS[handling]}"
@@ -102,26 +103,26 @@ class RabbitMQ(DatabaseSystem):
         )
 
     def validate(self, spec: TestSpec) -> None:
-        """Refuse an impossible test before anything is started.
+        """Reject an invalid test before anything is started.
 
         Raises:
-            RequestError: addresses that are invalid or contain a password.
+            RequestError: an address is invalid or contains a password.
             NotInstalled: the driver or the broker is missing.
-            Unsupported: a fault that is impossible here.
+            Unsupported: a requested fault cannot be injected.
         """
         need_driver("aiormq", "rabbitmq")
         if endpoints_of(spec, _SCHEMES):
-            refuse_faults(spec)
+            reject_faults(spec)
             return
         super().validate(spec)
 
     def program(self, spec: TestSpec, node: Node, links: Links) -> Program:
-        """What the node runs.
+        """Return the node's command and configuration.
 
-        All nodes use the same port for distribution, so that they need no port mapper (epmd).  On
-        ``local`` each node therefore has a loopback address of its own.  After a minute RabbitMQ
-        starts a port mapper all the same; it gets a port of the node's own, since the default one
-        may be in use.
+        All nodes use the same distribution port, so that they need no port mapper (epmd). On
+        ``local``, each node therefore has its own loopback address. RabbitMQ still starts a port
+        mapper after a minute. Each node gives it a private port, because the default one may be in
+        use.
         """
         addresses = {node.name: node.address, **links}
         members = {name: member_name(name, addresses[name], spec) for name in spec.nodes}
@@ -176,7 +177,7 @@ class RabbitMQ(DatabaseSystem):
         )
 
     def _definitions(self, options: RabbitOptions) -> Mapping[str, Any]:
-        """The initial definitions: the test's user, and the policy that mirrors queues."""
+        """Return the initial definitions: the test's user, and the policy that mirrors queues."""
         salt = b"salt"
         digest = hashlib.sha256(salt + self._password.encode()).digest()
         mirrored = {
@@ -228,7 +229,7 @@ class RabbitMQ(DatabaseSystem):
 
 
 def _detection_s(spec: TestSpec) -> float:
-    """How long it takes until a silent node is considered down."""
+    """Return how long it takes until an unresponsive node is considered down."""
     return 1.25 * RabbitOptions.of(spec).net_ticktime_s
 
 

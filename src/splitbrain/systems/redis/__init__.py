@@ -1,10 +1,10 @@
-"""Redis, Valkey, and databases that use their protocol.
+"""Tests Redis, Valkey and protocol-compatible databases.
 
-system.py      the systems: options, fault model, how to start them, and causes of lost writes
-node.py        what a node runs, and its initial configuration
-connection.py  commands and their errors, sentinels, and the settings of a server
-session.py     the vocabularies ``kv`` and ``txn``
-running.py     servers that the test has started, and existing ones
+system.py      the systems, their options and fault model, and explanations of lost writes
+node.py        the script that a node runs, and its initial configuration
+connection.py  commands, error classification, sentinels and server settings
+session.py     the ``kv`` and ``txn`` sessions
+running.py     servers that the test started, and existing servers
 """
 
 from splitbrain.systems.redis.system import Redis, RedisOptions, Valkey

@@ -1,6 +1,6 @@
 """Connections to Redis: sending commands, finding the primary, and querying a server's settings.
 
-Each command is sent once.  A failure is definite only if the command certainly was not executed.
+Commands are never retried. A failure is definite only if the command was certainly not executed.
 """
 
 from __future__ import annotations
@@ -20,10 +20,10 @@ from splitbrain.substrates.addresses import split_address
 from splitbrain.systems.redis.node import PRIMARY
 
 _DEFINITE: Final[Mapping[str, str]] = {
-    "READONLY": "read-only",  # a replica
+    "READONLY": "read-only",  # the server is a replica
     "NOREPLICAS": "no-replicas",  # fewer than min-replicas-to-write
     "LOADING": "loading",
-    "MASTERDOWN": "no-primary",  # a replica that serves no old data
+    "MASTERDOWN": "no-primary",  # a replica that is configured not to serve stale data
     "CLUSTERDOWN": "no-cluster",
     "MOVED": "other-node",
     "ASK": "other-node",
@@ -33,28 +33,28 @@ _DEFINITE: Final[Mapping[str, str]] = {
     "WRONGPASS": "no-login",
     "NOPERM": "refused",
     "OOM": "no-resources",
-    "MISCONF": "no-resources",  # it could not write its files, and refuses further writes
-    "BUSY": "busy",  # with a script
+    "MISCONF": "no-resources",  # persistence failed, so the server rejects writes
+    "BUSY": "busy",  # a script is running
     "NOSCRIPT": "refused",
     "WRONGTYPE": "refused",
-    "EXECABORT": "refused",  # a command of the transaction was refused, so none is done
+    "EXECABORT": "refused",  # a queued command was rejected, so none was executed
 }
-"""Codes, with those in the history."""
+"""Error codes that mean a definite failure, mapped to the codes used in histories."""
 
 
 _SCRIPT_POSITION: Final = re.compile(r"^@user_script: \d+: -")
-"""Redis 6 puts it before the error of a command in a script."""
+"""The prefix that Redis 6 adds to the error of a command in a script."""
 
 
 Command = tuple[str | bytes, ...]
 _RECONNECT_PAUSE_S: Final = 0.1
 Open = Callable[[], Awaitable[Connection]]
-"""Connects to the server that is to be used now."""
+"""Connects to whichever server should currently be used."""
 
 
 _POLL_S: Final = 0.25
 _SENTINEL_TIMEOUT_S: Final = 0.5
-"""After this time without an answer the next sentinel is asked."""
+"""If a sentinel does not respond within this time, the next one is queried."""
 
 
 _SETTING_NAMES: Final = (
@@ -69,11 +69,11 @@ _SETTING_NAMES: Final = (
 
 
 def outcome(error: RedisError) -> Definite | Undetermined:
-    """The exception for a failed command that was sent.
+    """Convert the error of a command that was sent to ``Definite`` or ``Undetermined``.
 
-    The first word of an error reply is its code.  Redis returns the codes in ``_DEFINITE`` before it
-    executes a command.  After any other code the outcome is unknown, because even ``ERR`` may come
-    from a proxy that does not know the outcome.
+    The first word of an error reply is its code. Redis returns the codes in ``_DEFINITE`` before it
+    executes a command. After any other code, the outcome is unknown, because even ``ERR`` may come
+    from a proxy that lost its connection.
 
     >>> outcome(ResponseError("NOREPLICAS Not enough good replicas to write."))
     Definite('no-replicas: NOREPLICAS Not enough good replicas to write.')
@@ -81,7 +81,7 @@ def outcome(error: RedisError) -> Definite | Undetermined:
     Undetermined('connection-lost: Connection closed by server.')
     """
     message = _SCRIPT_POSITION.sub("", " ".join(str(error).split()))
-    # redis-py removes only some codes from the text.
+    # redis-py strips the code from the message for only some errors.
     code = error.status_code or message.partition(" ")[0]
     if code in _DEFINITE:
         detail = message if message.startswith(code) else f"{code} {message}"
@@ -98,10 +98,10 @@ async def connected(
     database: int = 0,
     tls: Mapping[str, str | None] | None = None,
 ) -> Connection:
-    """Connect and log in, once.  ``tls`` has redis-py's TLS options, or is None for no TLS.
+    """Connect and log in, without retries. ``tls`` has redis-py's TLS options, or is None.
 
     Raises:
-        RedisError: the server does not answer, or refuses the login.
+        RedisError: the server does not respond, or rejects the login.
     """
     host, port = split_address(address)
     connection_class: Any = Connection if tls is None else SSLConnection
@@ -111,8 +111,8 @@ async def connected(
         username=username or None,
         password=password or None,
         db=database,
-        protocol=2,  # which all versions speak
-        socket_timeout=None,  # callers have a limit for the whole operation
+        protocol=2,  # supported by all versions
+        socket_timeout=None,  # callers set a timeout for the whole operation
         socket_connect_timeout=None,
         **(tls or {}),
     )
@@ -120,14 +120,15 @@ async def connected(
     return connection
 
 
-class Line:
-    """A connection that reconnects for the next command after it was lost, and after a refusal.
+class ReconnectingConnection:
+    """A connection that reconnects before the next command if it was lost or a command was rejected.
 
-    A refusal often means that there is a new primary, which ``connect`` then finds.
+    A rejection often means that there is a new primary, which ``connect`` then finds.
 
     Args:
-        timeout_s: for all commands that are sent at once, and also for connecting.
-        holds: whether a connection is still with the right server; None: always.
+        timeout_s: the timeout for connecting, and for each batch of commands.
+        holds: returns whether a connection still leads to the right server. None means that it
+            always does.
     """
 
     def __init__(
@@ -139,10 +140,10 @@ class Line:
         self._connection: Connection | None = None
 
     async def open(self) -> Connection:
-        """Return the connection; connect if there is none.
+        """Return the underlying connection, connecting first if necessary.
 
         Raises:
-            Definite: the server does not answer, or refuses the login.
+            Definite: the server does not respond, or rejects the login.
         """
         if self._connection is not None and self._connection.is_connected:
             if self._holds is None or self._holds(self._connection):
@@ -155,17 +156,19 @@ class Line:
             # Otherwise clients would reconnect in a busy loop to a server that is down.
             await asyncio.sleep(_RECONNECT_PAUSE_S)
             if isinstance(error, TimeoutError):
-                raise Definite("no-connection", f"within {self._timeout_s:g} s") from None
+                raise Definite(
+                    "no-connection", f"no response within {self._timeout_s:g} s"
+                ) from None
             failure = outcome(error)
             code = failure.code if isinstance(failure, Definite) else "no-connection"
             raise Definite(code, failure.detail) from None
         return self._connection
 
     async def ask(self, *arguments: str | bytes) -> Any:
-        """The reply to one command.
+        """Send one command, and return the reply.
 
         Raises:
-            Definite: it was not done.
+            Definite: the command was not executed.
             Undetermined: the outcome is unknown.
         """
         (reply,) = await self.ask_all([arguments])
@@ -177,19 +180,19 @@ class Line:
     async def ask_all(
         self, commands: Sequence[Command], *, on: Connection | None = None
     ) -> Sequence[Any]:
-        """The replies to commands that are sent at once; refusals are among them.
+        """Send commands as one pipeline, and return their replies, including error replies.
 
         Args:
-            commands: each with its arguments.
-            on: the connection that must be used, that of a transaction.
+            commands: the commands, each with its arguments.
+            on: the connection of the current transaction, which the commands must use.
 
         Raises:
-            Definite: none was done.
-            Undetermined: it is unknown which were done.
+            Definite: no command was executed.
+            Undetermined: it is unknown which commands were executed.
         """
         connection = await self.open()
         if on is not None and on is not connection:
-            raise Definite("connection-lost", "in the middle of a transaction")
+            raise Definite("connection-lost", "the connection was lost during the transaction")
         replies: list[Any] = []
         try:
             async with asyncio.timeout(self._timeout_s):
@@ -197,11 +200,11 @@ class Line:
                 while len(replies) < len(commands):
                     replies.append(await _next_reply(connection))
         except TimeoutError:
-            raise Undetermined("timeout", f"no answer within {self._timeout_s:g} s") from None
+            raise Undetermined("timeout", f"no response within {self._timeout_s:g} s") from None
         except RedisError as error:
             raise outcome(error) from None
         finally:
-            if len(replies) < len(commands):  # a late reply must not answer a later command
+            if len(replies) < len(commands):  # a late reply must not match a later command
                 await self.close()
         return replies
 
@@ -212,31 +215,31 @@ class Line:
 
 
 async def _next_reply(connection: Connection) -> Any:
-    """The next reply, which may be a refusal.
+    """Return the next reply, which may be an error.
 
-    redis-py treats some refusals, such as LOADING, as the end of the connection.  The server goes on
-    with the commands that were sent after the refused one, and answers them.
+    redis-py treats some errors, such as LOADING, as a lost connection. In fact, the server goes on
+    to execute the following commands and reply to them.
     """
     try:
         return await connection.read_response(disconnect_on_error=False)
-    except ResponseError as refusal:
-        return refusal
+    except ResponseError as rejection:
+        return rejection
     except NoConnection as error:
         if error.status_code is None:
             raise
         return ResponseError(*error.args, status_code=error.status_code)
 
 
-class Guide:
-    """Finds the primary for the clients of one node by querying the sentinels, its own first.
+class SentinelClient:
+    """Finds the primary for one node's clients by querying the sentinels, starting with its own.
 
-    Most client libraries subscribe to a sentinel, and leave the old primary after a failover even if it
-    still answers.  Here the sentinel is polled a few times a second instead.
+    Most client libraries subscribe to a sentinel, and leave the old primary after a failover even
+    if it still responds. This class achieves the same by polling the sentinel a few times a second.
 
     Args:
-        sentinels: host:port of each, in the order in which they are asked.
-        servers: for each address that sentinels return the one at which clients reach the server.
-        password: of all of them.
+        sentinels: the host:port of each sentinel, in the order in which they are queried.
+        servers: maps each address that sentinels return to the address that clients must use.
+        password: the password of all servers and sentinels.
     """
 
     def __init__(
@@ -248,10 +251,10 @@ class Guide:
         self._leader = ""
 
     async def open(self) -> Connection:
-        """Connect to the primary, and check its role.
+        """Connect to the primary, and verify its role.
 
         Raises:
-            RedisError: no sentinel knows the primary, or the server is a replica.
+            RedisError: no sentinel reports a primary, or the server is a replica.
         """
         address = await self._ask(self._sentinels)
         connection = await connected(address, password=self._password)
@@ -263,11 +266,11 @@ class Guide:
         return connection
 
     def holds(self, connection: Connection) -> bool:
-        """Whether a connection is still with the primary, according to the sentinels."""
+        """Whether a connection still leads to the primary, according to the sentinels."""
         return self._leader == f"{connection.host}:{connection.port}"
 
     async def listen(self) -> None:
-        """Poll the node's own sentinel, until cancelled."""
+        """Poll the node's own sentinel until cancelled."""
         while True:
             await asyncio.sleep(_POLL_S)
             try:
@@ -293,7 +296,7 @@ class Guide:
 
 
 def info_of(reply: bytes) -> Mapping[str, str]:
-    r"""The fields of a reply to INFO.
+    r"""Parse the fields of a reply to INFO.
 
     >>> info_of(b"# Replication\r\nrole:master\r\nconnected_slaves:0\r\n")
     {'role': 'master', 'connected_slaves': '0'}
@@ -303,7 +306,7 @@ def info_of(reply: bytes) -> Mapping[str, str]:
 
 
 def server_name(reply: bytes) -> str:
-    r"""The product and version in a reply to INFO SERVER.  Valkey also reports a Redis version.
+    r"""Return the product and version from INFO SERVER. Valkey also reports a Redis version.
 
     >>> server_name(b"redis_version:7.2.4\r\nserver_name:valkey\r\nvalkey_version:8.1.3\r\n")
     'Valkey 8.1.3'
@@ -315,11 +318,11 @@ def server_name(reply: bytes) -> str:
     return ""
 
 
-async def settings_of(line: Line) -> Mapping[str, str]:
-    """The server's settings, and ``replicas``, their number; without those that it refuses to show.
+async def settings_of(line: ReconnectingConnection) -> Mapping[str, str]:
+    """Return the settings that the server discloses, and its number of ``replicas``.
 
     Raises:
-        Definite: it does not answer.
+        Definite: the server is unreachable.
         Undetermined: the request timed out, or the connection was lost.
     """
     info, *replies = await line.ask_all(
@@ -329,6 +332,8 @@ async def settings_of(line: Line) -> Mapping[str, str]:
     if not isinstance(info, ResponseError):
         settings["replicas"] = info_of(info).get("connected_slaves", "0")
     for name, reply in zip(_SETTING_NAMES, replies, strict=True):
-        if not isinstance(reply, ResponseError) and reply:  # an old server may not know it
+        if (
+            not isinstance(reply, ResponseError) and reply
+        ):  # an old server may not have the setting
             settings[name] = reply[1].decode()
     return settings

@@ -1,7 +1,7 @@
-"""What a node runs: a server and, if there are several nodes, a sentinel.
+"""The programs of a node: a server and, if there are several nodes, a sentinel.
 
-Both rewrite their configuration after a failover, and so keep it with their data.  Here is the initial
-one, in which all servers and sentinels know each other already.
+Both rewrite their configuration after a failover, so it is kept in the data directory. This module
+generates the initial configuration, which already lists all servers and sentinels.
 """
 
 from __future__ import annotations
@@ -15,13 +15,13 @@ import msgspec
 from splitbrain.substrates.addresses import split_address
 
 PRIMARY: Final = "splitbrain"
-"""The sentinels' name of the monitored primary."""
+"""The name under which the sentinels monitor the primary."""
 
 _START: Final = """
 set -e
 version=$("$3" --version)
 case $version in *" v="[0-4].*)
-    echo "${version%% sha=*} is too old: the test needs 5.0 or newer"
+    echo "${version%% sha=*} is too old: splitbrain requires 5.0 or later"
     exit 1
 esac
 cd "$1"
@@ -29,15 +29,15 @@ for first in "$2"/*.conf; do
     name=${first##*/}
     if [ ! -e "$name" ]; then cp "$first" "$name.new"; mv "$name.new" "$name"; fi
 done
-if [ "$SPLITBRAIN_POWER" = 1 ]; then sync ./*.conf .; fi  # else a loss of power may leave empty ones
+if [ "$SPLITBRAIN_POWER" = 1 ]; then sync ./*.conf .; fi  # or a power loss may empty them
 if [ -e sentinel.conf ]; then ("$3" sentinel.conf --sentinel || :; kill $$) & fi
 exec "$3" redis.conf
 """
-"""It is a shell script, since not every image has Python.  If the sentinel ends, so does the server."""
+"""A shell script, because not every image has Python. If the sentinel exits, the server is stopped."""
 
 
-class Place(msgspec.Struct, frozen=True, kw_only=True):
-    """Where one node's two programs listen, each as host:port."""
+class NodeAddresses(msgspec.Struct, frozen=True, kw_only=True):
+    """The host:port addresses of one node's server and sentinel."""
 
     server: str
     sentinel: str = ""
@@ -49,19 +49,19 @@ def argv(program: str, data_dir: str, config_dir: str) -> tuple[str, ...]:
 
 def files(
     name: str,
-    places: Mapping[str, Place],
+    places: Mapping[str, NodeAddresses],
     settings: Mapping[str, Any],
     *,
     password: str,
     failover_s: float,
 ) -> Mapping[str, bytes]:
-    """The configuration of a node's programs.
+    """Return the configuration files of a node's programs.
 
     Args:
-        name: the node.
-        places: of all nodes; the first one is the initial primary.
-        settings: of the server, by the names of Redis.
-        password: of both programs.
+        name: the name of the node.
+        places: the addresses of all nodes. The first node is the initial primary.
+        settings: the server's settings, by their Redis names.
+        password: the password of the server and the sentinel.
         failover_s: how long the primary may be down before a failover.
     """
     server = {
@@ -89,7 +89,7 @@ def files(
 
 
 def _sentinel(
-    name: str, places: Mapping[str, Place], password: str, failover_s: float
+    name: str, places: Mapping[str, NodeAddresses], password: str, failover_s: float
 ) -> Sequence[tuple[str, object]]:
     first, *others = places
     host, port = split_address(places[name].sentinel)
@@ -114,9 +114,9 @@ def _sentinel(
         ),
         *(
             primary_setting(
-                "known-sentinel", *split_address(place.sentinel), _sentinel_id(other)
+                "known-sentinel", *split_address(addresses.sentinel), _sentinel_id(other)
             )
-            for other, place in places.items()
+            for other, addresses in places.items()
             if other != name
         ),
     )
@@ -128,7 +128,7 @@ def _listener_settings(address: str, password: str) -> dict[str, object]:
 
 
 def _sentinel_id(name: str) -> str:
-    """The id of the node's sentinel: 40 hexadecimal digits."""
+    """Return the id of the node's sentinel, which must be 40 hexadecimal digits."""
     return hashlib.sha1(name.encode(), usedforsecurity=False).hexdigest()
 
 

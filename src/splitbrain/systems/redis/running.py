@@ -1,4 +1,4 @@
-"""Redis servers under test: those that the test has started, and existing ones."""
+"""Running Redis servers, either started by the test or given with ``--endpoints``."""
 
 from __future__ import annotations
 
@@ -18,8 +18,8 @@ from splitbrain.systems.endpoints import Endpoint, endpoints_of, secret_of, tls_
 from splitbrain.systems.existing_system import ExistingSystem, reads_own_node
 from splitbrain.systems.program import ProgramSystem, Running
 from splitbrain.systems.redis.connection import (
-    Guide,
-    Line,
+    ReconnectingConnection,
+    SentinelClient,
     connected,
     info_of,
     server_name,
@@ -35,18 +35,18 @@ _QUERY_TIMEOUT_S: Final = 0.5
 _SCHEMES: Final = {"redis": 6379, "rediss": 6379}
 _PASSWORD: Final = "REDISCLI_AUTH"  # noqa: S105 - the variable that redis-cli reads
 _REMEDIES: Final = {
-    "no-login": f"give the password by {_PASSWORD}, and the user in the URL",
-    "read-only": "it is a replica; give the address of the primary",
-    "other-node": "Redis Cluster is not supported; give a server that is not part of one",
+    "no-login": f"Set the password in {_PASSWORD}, and put the user in the URL.",
+    "read-only": "The server is a replica. Use the address of the primary.",
+    "other-node": "Redis Cluster is not supported. Use a server that is not part of a cluster.",
 }
-"""By the code of an error."""
+"""Advice for the user, by error code."""
 
 
 class Started(Running):
-    """One server, or a primary and its replicas with sentinels.
+    """A single server, or a primary with replicas and sentinels.
 
     Args:
-        password: of all servers and sentinels.
+        password: the password of all servers and sentinels.
     """
 
     def __init__(
@@ -58,14 +58,16 @@ class Started(Running):
         self._reads_replicas = reads_own_node(spec)
         self._is_single = len(testbed.nodes) == 1
         self._nodes = {node.address: name for name, node in testbed.nodes.items()}
-        self._guides = (
-            {} if self._is_single else {name: self._make_guide(name) for name in testbed.nodes}
+        self._sentinel_clients = (
+            {}
+            if self._is_single
+            else {name: self._create_sentinel_client(name) for name in testbed.nodes}
         )
         self._listeners: list[asyncio.Task[None]] = []
 
-    def _make_guide(self, node: str) -> Guide:
+    def _create_sentinel_client(self, node: str) -> SentinelClient:
         client_address = self._testbed.client_address
-        return Guide(
+        return SentinelClient(
             [
                 client_address(name, port="sentinel")
                 for name in sorted(self._testbed.nodes, key=node.__ne__)
@@ -75,11 +77,12 @@ class Started(Running):
         )
 
     async def ready(self) -> None:
-        """Wait until every replica is in sync, and the sentinels could fail over."""
+        """Wait until every replica is in sync, and the sentinels have a quorum for failover."""
         for name in self._testbed.nodes:
             await self.wait_until(partial(self._serves, name))
         self._listeners = [
-            asyncio.create_task(guide.listen()) for guide in self._guides.values()
+            asyncio.create_task(sentinel_client.listen())
+            for sentinel_client in self._sentinel_clients.values()
         ]
 
     async def _serves(self, node: str) -> bool:
@@ -92,13 +95,13 @@ class Started(Running):
         return is_in_sync and bool(await self._query(node, "SENTINEL", "CKQUORUM", PRIMARY))
 
     async def primaries(self) -> Sequence[str]:
-        """The servers that accept writes, the latest primary first."""
+        """Return the servers that accept writes, the most recent primary first."""
         names = self._testbed.nodes
         replications = await asyncio.gather(*map(self._replication, names))
         return latest_first(dict(zip(names, replications, strict=True)))
 
     async def _replication(self, node: str) -> Mapping[str, str]:
-        """The server's replication status; empty if it does not answer."""
+        """Return the server's replication status, which is empty if it does not respond."""
         return info_of(await self._query(node, "INFO", "replication") or b"")
 
     async def server_versions(self) -> Sequence[str]:
@@ -106,39 +109,47 @@ class Started(Running):
         return [server_name(reply or b"") for reply in replies]
 
     async def settings(self) -> Mapping[str, str]:
-        """The settings of the primary."""
+        """Return the settings of the primary."""
         leader, *_ = await self.primaries() or self._testbed.nodes
-        async with closing(Line(partial(self._open, leader), self._timeout_s)) as line:
-            return await settings_of(line)
+        async with closing(
+            ReconnectingConnection(partial(self._open, leader), self._timeout_s)
+        ) as connection:
+            return await settings_of(connection)
 
     async def _query(self, node: str, *arguments: str) -> Any:
-        """The reply of a node's server or sentinel; None if it does not answer."""
+        """Return the reply from a node's server or sentinel, or None if it does not respond."""
         port = "sentinel" if arguments[0] == "SENTINEL" else ""
         address = self._testbed.client_address(node, port=port)
-        line = Line(partial(connected, address, password=self._password), _QUERY_TIMEOUT_S)
+        connection = ReconnectingConnection(
+            partial(connected, address, password=self._password), _QUERY_TIMEOUT_S
+        )
         try:
-            return await line.ask(*arguments)
+            return await connection.ask(*arguments)
         except (Definite, Undetermined):
             return None
         finally:
-            await line.close()
+            await connection.close()
 
     async def kv(self, node: str) -> Kv:
-        """A session with the primary; with read-from=eventual it reads from the node's own server."""
-        return KvSession(*await self._lines(node))
+        """Open a session with the primary. With read-from=eventual, reads go to the node's server."""
+        return KvSession(*await self._connections(node))
 
     async def txn(self, node: str) -> Transactions:
-        return TxnSession(*await self._lines(node))
+        return TxnSession(*await self._connections(node))
 
-    async def _lines(self, node: str) -> tuple[Line, Line | None]:
-        node_line = Line(partial(self._open, node), self._timeout_s)
+    async def _connections(
+        self, node: str
+    ) -> tuple[ReconnectingConnection, ReconnectingConnection | None]:
+        node_connection = ReconnectingConnection(partial(self._open, node), self._timeout_s)
         if self._is_single:
-            primary_line = node_line
+            primary_connection = node_connection
         else:
-            guide = self._guides[node]
-            primary_line = Line(guide.open, self._timeout_s, guide.holds)
-        await primary_line.open()
-        return primary_line, node_line if self._reads_replicas else None
+            sentinel_client = self._sentinel_clients[node]
+            primary_connection = ReconnectingConnection(
+                sentinel_client.open, self._timeout_s, sentinel_client.holds
+            )
+        await primary_connection.open()
+        return primary_connection, node_connection if self._reads_replicas else None
 
     async def _open(self, node: str) -> Connection:
         return await connected(self._testbed.client_address(node), password=self._password)
@@ -149,10 +160,10 @@ class Started(Running):
 
 
 def latest_first(replications: Mapping[str, Mapping[str, str]]) -> Sequence[str]:
-    """The nodes that accept writes, the latest primary first.
+    """Return the nodes that accept writes, the most recent primary first.
 
-    A promoted server keeps the replication id of its predecessor.  Among the others a server with
-    replicas comes first: an old primary that restarts has none.
+    A promoted server records the replication id of its predecessor. Among unrelated primaries, one
+    with replicas comes first, because a restarted old primary has none.
 
     >>> old = {"role": "master", "master_replid": "a", "master_replid2": "0", "connected_slaves": "2"}
     >>> new = {"role": "master", "master_replid": "b", "master_replid2": "a", "connected_slaves": "1"}
@@ -177,7 +188,7 @@ def latest_first(replications: Mapping[str, Mapping[str, str]]) -> Sequence[str]
 
 
 def servers_of(spec: TestSpec) -> tuple[Endpoint, ...]:
-    """The servers of ``--endpoints``; none if the test starts its own.
+    """Return the servers of ``--endpoints``, or nothing if the test starts its own.
 
     Raises:
         RequestError: a URL is invalid, or has an invalid database or TLS file.
@@ -186,8 +197,8 @@ def servers_of(spec: TestSpec) -> tuple[Endpoint, ...]:
     for endpoint in endpoints:
         if not (endpoint.path or "0").isdecimal():
             raise RequestError(
-                f"--endpoints {endpoint.address}/{endpoint.path}: what follows the address is the "
-                "number of a database, such as 0"
+                f"invalid database {endpoint.path!r} in --endpoints "
+                f"{endpoint.address}/{endpoint.path}: expected a database number, such as 0"
             )
         if endpoint.scheme == "rediss":
             tls_of(endpoint)
@@ -195,76 +206,85 @@ def servers_of(spec: TestSpec) -> tuple[Endpoint, ...]:
 
 
 class Servers(ExistingSystem):
-    """See ``contracts.system.RunningSystem``."""
+    """Existing Redis servers."""
 
     def __init__(self, spec: TestSpec, timeout_s: float) -> None:
         super().__init__(spec, servers_of(spec), self._open_session, self._remove)
         self._timeout_s = timeout_s
 
     async def ready(self) -> None:
-        """Write at every server, and read it back at the first: they must be one database.
+        """Check that the servers share one database, by writing to each and reading from the first.
 
         Raises:
-            HostError: one does not answer, refuses the login, or is another database.
+            HostError: a server does not respond, rejects the login, or has a different database.
         """
         first, *_ = self.endpoints.values()
         for endpoint in self._servers():
-            line, first_line = self._line(endpoint), self._line(first)
+            connection, first_connection = (
+                self._connection_to(endpoint),
+                self._connection_to(first),
+            )
             keys = [f"{self.prefix}ready-{number}" for number in (1, 2)]
             try:
-                await line.ask("MSET", keys[0], endpoint.address, keys[1], endpoint.address)
-                value = await first_line.ask("GET", keys[0])
+                await connection.ask(
+                    "MSET", keys[0], endpoint.address, keys[1], endpoint.address
+                )
+                value = await first_connection.ask("GET", keys[0])
             except (Definite, Undetermined) as error:
-                remedy = _REMEDIES.get(error.code, "is it running, and is the address right?")
+                remedy = _REMEDIES.get(
+                    error.code, "Check that it is running and that the address is correct."
+                )
                 raise HostError(
-                    f"{endpoint.address} does not serve: {error.detail.rstrip('.')}; {remedy}"
+                    f"cannot use the server at {endpoint.address}: "
+                    f"{error.detail.rstrip('.')}. {remedy}"
                 ) from None
             finally:
-                await line.close()
-                await first_line.close()
+                await connection.close()
+                await first_connection.close()
             if value != endpoint.address.encode():
                 raise HostError(
-                    f"--endpoints: {first.address} does not show a write to {endpoint.address}; "
-                    "give addresses of one database"
+                    f"a write to {endpoint.address} is not visible at {first.address}. All "
+                    "addresses in --endpoints must belong to one database."
                 )
 
     async def server_versions(self) -> Sequence[str]:
         versions = []
         for endpoint in self._servers():
-            async with closing(self._line(endpoint)) as line:
-                [reply] = await line.ask_all([("INFO", "server")])
+            async with closing(self._connection_to(endpoint)) as connection:
+                [reply] = await connection.ask_all([("INFO", "server")])
             versions.append(server_name(reply) if isinstance(reply, bytes) else "")
         return versions
 
     async def settings(self) -> Mapping[str, str]:
-        """The settings of the first server; all belong to one database."""
-        async with closing(self._line(next(iter(self.endpoints.values())))) as line:
-            return await settings_of(line)
+        """Return the settings of the first server. All servers belong to one database."""
+        async with closing(
+            self._connection_to(next(iter(self.endpoints.values())))
+        ) as connection:
+            return await settings_of(connection)
 
     async def txn(self, node: str) -> Transactions:
-        """A session of the vocabulary ``txn``."""
-        return TxnSession(self._line(self.endpoints[node]), prefix=self.prefix)
+        return TxnSession(self._connection_to(self.endpoints[node]), prefix=self.prefix)
 
     async def _open_session(self, endpoint: Endpoint) -> KvSession:
-        line = self._line(endpoint)
-        await line.open()
-        return KvSession(line)
+        connection = self._connection_to(endpoint)
+        await connection.open()
+        return KvSession(connection)
 
     async def _remove(self, endpoint: Endpoint, prefix: str) -> None:
-        line, cursor = self._line(endpoint), b"0"
+        connection, cursor = self._connection_to(endpoint), b"0"
         try:
             while True:
-                cursor, keys = await line.ask(
+                cursor, keys = await connection.ask(
                     "SCAN", cursor, "MATCH", f"{prefix}*", "COUNT", "1000"
                 )
                 if keys:
-                    await line.ask("DEL", *keys)
+                    await connection.ask("DEL", *keys)
                 if cursor == b"0":
                     return
         finally:
-            await line.close()
+            await connection.close()
 
-    def _line(self, endpoint: Endpoint) -> Line:
+    def _connection_to(self, endpoint: Endpoint) -> ReconnectingConnection:
         files = {"ssl_ca_certs": "cafile", "ssl_certfile": "certfile", "ssl_keyfile": "keyfile"}
         tls = {name: endpoint.options.get(option) for name, option in files.items()}
         connect = partial(
@@ -275,4 +295,4 @@ class Servers(ExistingSystem):
             database=int(endpoint.path or 0),
             tls=tls if endpoint.scheme == "rediss" else None,
         )
-        return Line(connect, self._timeout_s)
+        return ReconnectingConnection(connect, self._timeout_s)

@@ -1,4 +1,4 @@
-"""The vocabularies ``kv`` and ``txn`` for Redis."""
+"""The ``kv`` and ``txn`` sessions for Redis."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from redis.exceptions import ResponseError
 from splitbrain.checkers.transactions.evidence import Footprint
 from splitbrain.contracts.workload import Body, TxnOptions
 from splitbrain.errors import Definite, Undetermined
-from splitbrain.systems.redis.connection import Command, Line, outcome
+from splitbrain.systems.redis.connection import Command, ReconnectingConnection, outcome
 from splitbrain.systems.sessions import (
     OptimisticTxn,
     WithoutTimestamps,
@@ -23,104 +23,114 @@ from splitbrain.systems.sessions import (
 T = TypeVar("T")
 
 _KEY_INDEX: Final = "names"
-"""The key of a sorted set with the names of all keys, for scans: Redis does not order its keys."""
+"""The key of a sorted set of all key names. Scans need it, because Redis does not order its keys."""
 
 
 _ABSENT: Final = b""
-"""Stands for an absent key in the script's arguments; no value is empty."""
+"""Represents an absent key in the script's arguments. An encoded value is never empty."""
 _CAS: Final = """
 local seen = redis.call('GET', KEYS[1])
 if (seen or '') ~= ARGV[1] then return {seen} end
 if ARGV[2] == '' then return redis.pcall('DEL', KEYS[1]) end
 return redis.pcall('SET', KEYS[1], ARGV[2])
 """
-"""A script is atomic.
+"""Compare-and-swap as a script, which Redis runs atomically.
 
-WATCH, GET, MULTI and EXEC would need two round trips, and would fail after each write of another
-client in between, even if it wrote the same value.
+WATCH, GET, MULTI and EXEC would need two round trips, and would fail after any concurrent write,
+even one of the same value.
 """
 
 
 class KvSession:
-    """See ``contracts.workload.Kv``.  Each operation is one command.
+    """Implements ``contracts.workload.Kv``. Each operation is one command.
 
     Args:
-        line: to the primary.
-        reads: to the server that is read from, if it is another.
+        line: the connection to the primary.
+        reads: the connection for reads, if they go to another server.
     """
 
-    def __init__(self, line: Line, reads: Line | None = None) -> None:
-        self._line = line
+    def __init__(
+        self, line: ReconnectingConnection, reads: ReconnectingConnection | None = None
+    ) -> None:
+        self._primary = line
         self._reads = reads or line
 
     async def get(self, key: str) -> Any:
         return decoded(await self._reads.ask("GET", key), key)
 
     async def put(self, key: str, value: Any) -> None:
-        await self._line.ask("SET", key, encoded(value))
+        await self._primary.ask("SET", key, encoded(value))
 
     async def delete(self, key: str) -> None:
-        await self._line.ask("DEL", key)
+        await self._primary.ask("DEL", key)
 
     async def cas(self, key: str, old: Any, new: Any) -> None:
         arguments = (_ABSENT if value is None else encoded(value) for value in (old, new))
-        answer = await self._line.ask("EVAL", _CAS, "1", key, *arguments)
-        if isinstance(answer, list):
-            raise Definite("cas-mismatch", observed=decoded(answer[0], key))
+        reply = await self._primary.ask("EVAL", _CAS, "1", key, *arguments)
+        if isinstance(reply, list):
+            raise Definite("cas-mismatch", observed=decoded(reply[0], key))
 
     async def close(self) -> None:
-        await self._line.close()
+        await self._primary.close()
         await self._reads.close()
 
 
 class TxnSession(WithoutTimestamps):
-    """See ``contracts.workload.Transactions``.
+    """Implements ``contracts.workload.Transactions``.
 
-    A transaction watches the keys that it reads, and buffers its writes.  EXEC applies the writes
-    atomically, and only if no key that was read has changed.  So the transaction takes effect at
-    that moment, even if it only reads.  Without EXEC it has certainly failed.
+    A transaction watches the keys that it reads, and buffers its writes. EXEC applies the writes
+    atomically, and only if none of the watched keys has changed. The transaction therefore takes
+    effect at EXEC, even if it is read-only. If EXEC was not sent, the transaction has certainly
+    failed.
 
     Args:
-        line: to the primary.
-        reads: to the server for read-only transactions that may read old values.
-        prefix: before each key.
+        line: the connection to the primary.
+        reads: the connection for read-only transactions that may read stale values.
+        prefix: prepended to every key.
     """
 
     system = "Redis"
 
-    def __init__(self, line: Line, reads: Line | None = None, prefix: str = "") -> None:
-        self._line = line
+    def __init__(
+        self,
+        line: ReconnectingConnection,
+        reads: ReconnectingConnection | None = None,
+        prefix: str = "",
+    ) -> None:
+        self._primary = line
         self._reads = reads or line
         self._prefix = prefix
 
     async def transact(self, body: Body[T], options: TxnOptions, footprint: Footprint) -> T:
-        """Run one transaction, which is optimistic in every mode."""
+        """Run one transaction. It is optimistic regardless of ``options.mode``."""
         if options.version:
-            raise Definite("not-supported", "Redis has no reads as of an older version")
+            raise Definite("not-supported", "Redis does not support reads at an older version")
         on_replica = options.reads_only and options.read_from == "eventual"
-        line = self._reads if on_replica else self._line
-        txn = _Txn(line, await line.open(), self._prefix)
+        client = self._reads if on_replica else self._primary
+        txn = _Txn(client, await client.open(), self._prefix)
         try:
             result = await body(txn)
         except Undetermined as error:
             raise Definite(error.code, error.detail) from error
         except BaseException:
-            await line.close()  # which ends the watch
+            await client.close()  # clears the watched keys
             raise
         await txn.commit()
         return result
 
     async def close(self) -> None:
-        await self._line.close()
+        await self._primary.close()
         await self._reads.close()
 
 
 class _Txn(OptimisticTxn):
-    """Watches the keys that it reads."""
+    """A transaction that watches the keys that it reads."""
 
-    def __init__(self, line: Line, connection: Connection, prefix: str) -> None:
+    def __init__(
+        self, client: ReconnectingConnection, connection: Connection, prefix: str
+    ) -> None:
         super().__init__()
-        self._line = line
+        self._client = client
         self._connection = connection
         self._prefix = prefix
 
@@ -146,7 +156,7 @@ class _Txn(OptimisticTxn):
         """Apply the writes.
 
         Raises:
-            Definite: none was done.
+            Definite: no write was applied.
             Undetermined: the outcome is unknown.
         """
         await self._begin()
@@ -158,31 +168,31 @@ class _Txn(OptimisticTxn):
         *queue_replies, results = await self._ask(*writes, ("EXEC",))
         if results is None:
             raise Definite("write-conflict", "a key that was read has changed")
-        refusals = [reply for reply in queue_replies if isinstance(reply, ResponseError)]
+        rejections = [reply for reply in queue_replies if isinstance(reply, ResponseError)]
         if isinstance(results, ResponseError):
-            await self._line.close()  # which discards the queued commands
+            await self._client.close()  # discards the queued commands
             error = outcome(results)
-            if refusals and isinstance(error, Definite):  # they have the reason
-                raise Definite("refused", str(outcome(refusals[0])))
+            if rejections and isinstance(error, Definite):  # these contain the reason
+                raise Definite("refused", str(outcome(rejections[0])))
             raise error
-        refusals += [result for result in results if isinstance(result, ResponseError)]
-        if refusals:
-            raise Undetermined("partly-done", str(refusals[0]))
+        rejections += [result for result in results if isinstance(result, ResponseError)]
+        if rejections:
+            raise Undetermined("partly-done", str(rejections[0]))
 
     async def _begin(self) -> None:
-        """Wait for the reply to MULTI: if it is refused, writes would be executed at once.
+        """Send MULTI and wait for its reply. If it failed, later writes would run immediately.
 
         Raises:
-            Definite: it was refused, so nothing was written.
+            Definite: MULTI failed, so nothing was written.
         """
         try:
             (reply,) = await self._ask(("MULTI",))
         except Undetermined as error:
             raise Definite(error.code, error.detail) from None
         if isinstance(reply, ResponseError):
-            await self._line.close()
-            refusal = outcome(reply)
-            raise Definite(refusal.code, refusal.detail)
+            await self._client.close()
+            rejection = outcome(reply)
+            raise Definite(rejection.code, rejection.detail)
 
     def _write(self, key: str, value: Any) -> Sequence[Command]:
         index = self._prefix + _KEY_INDEX
@@ -196,9 +206,9 @@ class _Txn(OptimisticTxn):
         replies = await self._ask(watch, read_command)
         for reply in replies:
             if isinstance(reply, ResponseError):
-                await self._line.close()  # so that nothing is committed without the watch
+                await self._client.close()  # so that nothing is committed without the watch
                 raise outcome(reply)
         return replies[1:]
 
     async def _ask(self, *commands: Command) -> Sequence[Any]:
-        return await self._line.ask_all(commands, on=self._connection)
+        return await self._client.ask_all(commands, on=self._connection)

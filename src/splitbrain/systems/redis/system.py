@@ -1,4 +1,4 @@
-"""The systems ``redis`` and ``valkey``."""
+"""The ``redis`` and ``valkey`` systems."""
 
 from __future__ import annotations
 
@@ -21,31 +21,32 @@ from splitbrain.systems.existing_system import (
     FailoverOptions,
     may_have_failed,
     reads_own_node,
-    refuse_faults,
+    reject_faults,
     reject_read_from,
 )
-from splitbrain.systems.program import need_driver, refuse_existing_containers
+from splitbrain.systems.program import need_driver, reject_existing_containers
 from splitbrain.systems.redis import node as nodes
 
 _NOT_CAUSED_BY_LOSS: Final = frozenset({
     "duplicate", "failed-write-visible", "garbage-read", "node-crash", "phantom-element", "undecodable",
     "write-applied-twice",
 })  # fmt: skip
-"""Kinds of anomalies that a lost write does not explain."""
+"""Anomaly kinds that a lost write does not explain."""
 
 
 class RedisOptions(FailoverOptions, owner="redis"):
     appendfsync: Literal["always", "everysec", "no"] = option(
         "everysec",
-        "When Redis syncs its append-only file. Only with always is a write on disk before it is "
-        "acknowledged. With the other values a kill may lose writes.",
+        "When Redis syncs its append-only file. With always, a write is on disk before it "
+        "is acknowledged. With the other values, a kill may lose writes.",
     )
     min_replicas_to_write: int = option(
-        0, "The primary rejects writes if it has fewer than this many replicas."
+        0, "Minimum number of connected replicas for the primary to accept writes."
     )
     min_replicas_max_lag: int = option(
         10,
-        "Seconds after which a silent replica no longer counts for min-replicas-to-write.",
+        "Seconds after which an unresponsive replica no longer counts towards "
+        "min-replicas-to-write.",
         between=(1, MOST),
     )
 
@@ -58,7 +59,7 @@ class RedisOptions(FailoverOptions, owner="redis"):
 
 
 class Redis(DatabaseSystem):
-    """Redis: a server, or several with sentinels; or by --endpoints one that runs already."""
+    """Redis servers that splitbrain starts (with Sentinel), or an existing one (--endpoints)."""
 
     name = "redis"
     isolation = ("serializable",)
@@ -73,15 +74,15 @@ class Redis(DatabaseSystem):
         self.login = {"REDISCLI_AUTH": self._password}
 
     def election_timeout_s(self, spec: TestSpec) -> float:
-        """About how long it takes until clients are served again after a failure."""
+        """Return roughly how long it takes after a failure until clients are served again."""
         if len(spec.nodes) == 1 or has_endpoints(spec):
             return self.election_s
         return self.election_s + RedisOptions.of(spec).failover_after_s
 
     def withstands(self, spec: TestSpec) -> Mapping[Fault, Limit]:
-        """Faults that lose no acknowledged write.
+        """Return the faults that lose no acknowledged write.
 
-        Replication is asynchronous, so a replica that is promoted may lack acknowledged writes.
+        Replication is asynchronous, so a promoted replica may be missing acknowledged writes.
         """
         faults = {Fault.CLIENT_LINKS, Fault.DISK_SLOW}
         crashes = {Fault.KILL, Fault.OOM}
@@ -97,51 +98,53 @@ class Redis(DatabaseSystem):
     def explain(
         self, spec: TestSpec, kind: str, settings: Mapping[str, str] | None = None
     ) -> str:
-        """Why writes may be lost, and other anomalies that follow from a lost write."""
+        """Explain lost writes, and the other anomalies that follow from them."""
         if kind in _NOT_CAUSED_BY_LOSS:
             return ""
         if _reads_from_replicas(spec) and kind.startswith("stale"):
             return "read-from=eventual reads from replicas, which lag behind the primary"
-        if settings is None:  # an old run, whose servers were not asked for them
+        if settings is None:  # old runs did not record the settings
             settings = {} if has_endpoints(spec) else _initial_settings(spec)
         return explanation(settings, killed=may_have_failed(spec, "kill", "oom", "power"))
 
     def level(self, spec: TestSpec) -> str:
-        """What transactions promise: replicas apply writes late, but in the order of the primary."""
+        """Return the guarantee of transactions. Replicas apply writes late, but in order."""
         return "serializable" if _reads_from_replicas(spec) else "strong-serializable"
 
     def validate(self, spec: TestSpec) -> None:
-        """Refuse an impossible test before anything is started.
+        """Reject an invalid test before anything is started.
 
         Raises:
-            RequestError: addresses that are invalid or contain a password; options that
-                contradict each other.
+            RequestError: an address is invalid or contains a password, or options contradict each
+                other.
             NotInstalled: the driver or the server is missing.
-            Unsupported: a fault that is impossible here.
+            Unsupported: a requested fault cannot be injected.
         """
         need_driver("redis", "redis")
         from splitbrain.systems.redis.running import servers_of
 
         reject_read_from(spec, "Redis")
         if servers_of(spec):
-            refuse_faults(spec)
+            reject_faults(spec)
             return
-        refuse_existing_containers(spec, self.name)
+        reject_existing_containers(spec, self.name)
         super().validate(spec)
         min_replicas = RedisOptions.of(spec).min_replicas_to_write
         if min_replicas >= len(spec.nodes):
             raise RequestError(
-                f"option min-replicas-to-write={min_replicas}: of {len(spec.nodes)} nodes "
-                f"{len(spec.nodes) - 1} are replicas, so every write would be refused; raise "
-                "--nodes"
+                f"option min-replicas-to-write={min_replicas} would reject every write, "
+                f"because only {len(spec.nodes) - 1} of the {len(spec.nodes)} nodes are "
+                "replicas. Increase --nodes."
             )
 
     def program(self, spec: TestSpec, node: Node, links: Links) -> Program:
         options = RedisOptions.of(spec)
-        own_addresses = nodes.Place(server=node.address, sentinel=node.ports["sentinel"])
+        own_addresses = nodes.NodeAddresses(
+            server=node.address, sentinel=node.ports["sentinel"]
+        )
         sentinels = links.at("sentinel") if len(spec.nodes) > 1 else {}
         addresses = {
-            name: nodes.Place(server=links[name], sentinel=sentinels[name])
+            name: nodes.NodeAddresses(server=links[name], sentinel=sentinels[name])
             if name in links
             else own_addresses
             for name in spec.nodes
@@ -170,7 +173,7 @@ class Redis(DatabaseSystem):
 
 
 class Valkey(Redis):
-    """Valkey: as redis, with its server."""
+    """Valkey servers that splitbrain starts (with Sentinel), or an existing one (--endpoints)."""
 
     name = "valkey"
     server = "valkey-server"
@@ -187,41 +190,42 @@ def _initial_settings(spec: TestSpec) -> Mapping[str, str]:
 
 
 def explanation(settings: Mapping[str, str], *, killed: bool) -> str:
-    """Why a server with these settings may lose acknowledged writes; empty if it should not.
+    """Describe why a server with these settings may lose acknowledged writes, or return "".
 
-    ``killed`` is whether the server may have been killed.
+    ``killed`` indicates whether the server may have been killed.
 
     >>> explanation({"replicas": "0", "appendonly": "yes", "appendfsync": "everysec"}, killed=True)
-    'with appendfsync=everysec Redis acknowledges writes that are not yet on the disk'
+    'with appendfsync=everysec, Redis acknowledges writes before they reach the disk'
     """
     policy = settings.get("maxmemory-policy", "")
     if policy.startswith("allkeys") and settings.get("maxmemory", "0") != "0":
-        return f"Redis removes keys when its memory is full (maxmemory-policy={policy})"
+        return f"Redis evicts keys when its memory is full (maxmemory-policy={policy})"
     if settings.get("replicas", "0") != "0":
         return _by_failover(settings)
     if not killed:
         return ""
     if settings.get("appendonly") == "no":
         lost_data = (
-            "all writes after its last snapshot" if settings.get("save") else "everything"
+            "all writes since its last snapshot" if settings.get("save") else "everything"
         )
-        return f"without an append-only file (appendonly=no) a server that is killed loses {lost_data}"
+        return f"without an append-only file (appendonly=no), a killed server loses {lost_data}"
     if settings.get("appendfsync", "always") != "always":
         return (
-            f"with appendfsync={settings['appendfsync']} Redis acknowledges writes that are not yet "
-            "on the disk"
+            f"with appendfsync={settings['appendfsync']}, Redis acknowledges writes before "
+            "they reach the disk"
         )
     return ""
 
 
 def _by_failover(settings: Mapping[str, str]) -> str:
-    cause = "Redis acknowledges a write before its replicas have it, so the next primary may lack it"
+    cause = "Redis acknowledges a write before its replicas have it, so a failover may lose it"
     min_replicas = settings.get("min-replicas-to-write")
     if min_replicas is None:
         return cause
     if min_replicas == "0":
         return f"{cause} (min-replicas-to-write=0)"
     return (
-        f"{cause}; min-replicas-to-write={min_replicas} only requires so many replicas to have "
-        f"answered in the last {settings.get('min-replicas-max-lag')} s (min-replicas-max-lag)"
+        f"{cause}; min-replicas-to-write={min_replicas} only requires that many replicas to "
+        f"have responded in the last {settings.get('min-replicas-max-lag')} s "
+        "(min-replicas-max-lag)"
     )

@@ -1,8 +1,8 @@
-"""What all SQL databases have in common.
+"""Code shared by all SQL databases.
 
-table.py       the statements on the test's table, and the dialects
-session.py     the interface to a driver, and the vocabularies ``kv`` and ``txn``
-running.py     servers under test: single, replicated or existing
-guarantees.py  their fault model, and the anomalies that their settings allow
-own.py         the base class for a user's database
+table.py       the statements for the test's table, and ``Dialect``
+session.py     the interface to a driver, and the ``kv`` and ``txn`` sessions
+running.py     running servers: single, replicated or existing
+guarantees.py  the fault model, and the anomalies that settings allow
+sql_system.py  ``SqlSystem``, the base class for plugins
 """

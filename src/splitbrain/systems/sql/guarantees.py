@@ -1,4 +1,4 @@
-"""The faults that SQL databases withstand, and the anomalies that their settings allow."""
+"""The faults that SQL databases tolerate, and the anomalies that their settings allow."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from splitbrain.contracts.shared_options import ConsistencyOptions
 from splitbrain.contracts.spec import TestSpec
 
 SINGLE_KEYS: Final = ("stale-read", "stale-element", "lost-write", "lost-element")
-"""Kinds of anomalies of a single key."""
+"""Anomaly kinds that involve a single key."""
 _ORDER_SUFFIXES: Final = ("-realtime", "-process")
 
 
@@ -22,7 +22,7 @@ FAULT_MODEL: Mapping[Fault, Limit] = dict.fromkeys(
 
 
 def isolation_of(spec: TestSpec) -> str:
-    """The level of the test's transactions: the strictest, unless an option names another."""
+    """Return the isolation level of the test's transactions, which is serializable by default."""
     return ConsistencyOptions.of(spec, isolation="serializable").isolation
 
 
@@ -31,30 +31,30 @@ def is_late(kind: str) -> bool:
     return kind in SINGLE_KEYS or kind.endswith(_ORDER_SUFFIXES)
 
 
-def says(settings: Mapping[str, str], name: str, *values: str) -> bool:
-    """Whether a server has one of these values for the setting; see ``Running.settings``.
+def has_setting(settings: Mapping[str, str], name: str, *values: str) -> bool:
+    """Whether any server has one of these values for the setting. See ``Running.settings``.
 
-    >>> says({"fsync": "on|off"}, "fsync", "off")
+    >>> has_setting({"fsync": "on|off"}, "fsync", "off")
     True
     """
     return name in settings and not {*settings[name].split("|")}.isdisjoint(values)
 
 
 def by_isolation(spec: TestSpec, kind: str, level: str) -> str:
-    """An explanation if the isolation level of the transactions allows the anomaly; else empty.
+    """Return an explanation if the transactions' isolation level allows the anomaly, or "".
 
     Args:
-        spec: the test, which judges by a stricter level.
-        kind: of the anomaly.
-        level: what the database promises at the isolation that the test's transactions ask for.
+        spec: the test, which is checked against a stricter model.
+        kind: the kind of the anomaly.
+        level: the model that the database guarantees at the test's isolation level.
 
     >>> options = {"isolation": "repeatable-read"}
     >>> spec = TestSpec(workload="append", vocabulary="txn", options=options)
     >>> by_isolation(spec, "G2-item", "strong-snapshot-isolation")
-    'isolation=repeatable-read promises strong-snapshot-isolation, which allows this'
+    'isolation=repeatable-read guarantees only strong-snapshot-isolation, which allows this anomaly'
     >>> by_isolation(spec, "lost-update", "strong-snapshot-isolation")
     ''
     """
     if spec.vocabulary != "txn" or kind not in FORBIDS or level in ruled_out({kind}):
         return ""
-    return f"isolation={isolation_of(spec)} promises {level}, which allows this"
+    return f"isolation={isolation_of(spec)} guarantees only {level}, which allows this anomaly"

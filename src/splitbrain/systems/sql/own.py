@@ -21,13 +21,13 @@ from splitbrain.errors import Definite, RequestError, Undetermined, mistake_in
 from splitbrain.systems import program
 from splitbrain.systems.endpoint_system import addresses_of
 from splitbrain.systems.endpoints import has_endpoints
-from splitbrain.systems.existing_system import refuse_faults
+from splitbrain.systems.existing_system import reject_faults
 from splitbrain.systems.program import ProgramSystem, session_of
 from splitbrain.systems.sql.running import ExistingServers, Started
 from splitbrain.systems.sql.session import Answer
 from splitbrain.systems.sql.table import Dialect
 
-_REFUSALS: Final[Mapping[str, str]] = {
+_DEFINITE_ERRORS: Final[Mapping[str, str]] = {
     "IntegrityError": "already-exists",
     "ProgrammingError": "refused",
     "DataError": "refused",
@@ -107,7 +107,7 @@ class SqlSystem(ProgramSystem):
         ``super().refused(error)`` for other errors.
         """
         names = (kind.__name__ for kind in type(error).__mro__)
-        return next((_REFUSALS[name] for name in names if name in _REFUSALS), "")
+        return next((_DEFINITE_ERRORS[name] for name in names if name in _DEFINITE_ERRORS), "")
 
     @property
     def isolation(self) -> tuple[str, ...]:  # type: ignore[override] # derived from ``levels``
@@ -137,7 +137,7 @@ class SqlSystem(ProgramSystem):
             )
         if has_endpoints(spec) or own_class.program is ProgramSystem.program:
             addresses_of(spec)
-            refuse_faults(spec)
+            reject_faults(spec)
         else:
             self.refuse_control(spec)
             self.refuse_missing(spec)
@@ -161,7 +161,7 @@ class SqlSystem(ProgramSystem):
                 lambda node: open_connection(addresses[node]),
                 addresses,
             )
-            await running.look()
+            await running.check_logins()
             return running
         await self.launch(spec, testbed)
         return _Servers(

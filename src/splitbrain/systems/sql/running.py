@@ -1,4 +1,4 @@
-"""Servers under test, and the test's own table in them."""
+"""Running SQL servers, and the creation and removal of the test's table."""
 
 from __future__ import annotations
 
@@ -29,11 +29,12 @@ T = TypeVar("T")
 
 
 class _Running(program.Running):
-    """See ``contracts.system.RunningSystem``.
+    """Implements ``contracts.system.RunningSystem`` for SQL servers.
 
     Args:
-        connect: opens a connection with a node's server.
-        places: the address of each node's server for messages, if it is not the node's own.
+        connect: opens a connection to a node's server.
+        places: the address of each node's server for use in messages, if it differs from the node's
+            address.
     """
 
     def __init__(
@@ -55,29 +56,30 @@ class _Running(program.Running):
         """Create the test's table on the primary, or on the first server if the primary is unknown.
 
         Raises:
-            Definite: the server does not answer.
-            HostError: the server refuses the table or the isolation level.
+            Definite: the server does not respond.
+            HostError: the server rejects the table or the isolation level.
         """
         node = next(iter([*await self.primaries(), *self._addresses]))
         async with closing(await self._connect(node)) as connection:
             await self._execute(
                 connection,
                 self._table.make,
-                f"{self._addresses[node]}: the test cannot create its table",
+                f"cannot create the test's table at {self._addresses[node]}",
                 self._table.dialect.rights,
             )
             if self._spec.vocabulary == "txn":
                 await self._execute(
                     connection,
                     (*self._table.begin(self._isolation), "ROLLBACK"),
-                    f"{self._addresses[node]}: no transaction begins at isolation={self._isolation}",
-                    "choose another level by --option isolation",
+                    f"cannot begin a transaction with isolation={self._isolation} at "
+                    f"{self._addresses[node]}",
+                    "choose another level with --option isolation",
                 )
 
     async def _execute(
         self, connection: Connection, statements: Sequence[str], problem: str, remedy: str
     ) -> None:
-        """Execute the statements; HostError if one is refused."""
+        """Execute the statements, and raise HostError if one fails."""
         try:
             for statement in statements:
                 await connection.ask(statement)
@@ -85,11 +87,11 @@ class _Running(program.Running):
             raise HostError(f"{problem}: {error.detail}; {remedy}") from error
 
     async def _connect_to_node(self, node: str) -> Connection:
-        """Open a connection with the node's own server, even if clients use another one."""
+        """Open a connection to the node's own server, even if clients use another one."""
         return await self._connect(node)
 
     async def kv(self, node: str) -> Kv:
-        """A session with the node's server."""
+        """Open a session with the node's server."""
         return KvSession(await self._connect(node), self._table)
 
     async def txn(self, node: str) -> Transactions:
@@ -98,7 +100,7 @@ class _Running(program.Running):
         ).open()
 
     async def settings(self) -> Mapping[str, str]:
-        """The servers' settings; if servers have different values, they are joined by ``|``."""
+        """Return the servers' settings. Values that differ between servers are joined with ``|``."""
         statement = self._table.dialect.settings
         values: dict[str, dict[str, None]] = {}
         nodes = (
@@ -114,7 +116,7 @@ class _Running(program.Running):
         return self._addresses.values()
 
     async def server_versions(self) -> Sequence[str]:
-        """The versions that the system's class reports, or else those that the dialect selects."""
+        """Return the versions that the system class reports, or else run the dialect's query."""
         versions, dialect = list(await super().server_versions()), self._table.dialect
         if versions or not dialect.version:
             return versions
@@ -128,20 +130,21 @@ class _Running(program.Running):
         return versions
 
     async def primaries(self) -> Sequence[str]:
-        """A single server is the primary; among several existing ones it is unknown."""
+        """Return the only server, or nothing if there are several and the primary is unknown."""
         return list(self._addresses) if len(self._addresses) == 1 else []
 
     async def _await_table(self) -> None:
-        """Wait until each server shows the test's table.
+        """Wait until the test's table is visible on every server.
 
         Raises:
-            HostError: one does not.
+            HostError: the table does not appear on a server in time.
         """
         for node, address in self._addresses.items():
             if not await self._has_table(node):
                 raise HostError(
-                    f"what is written to {next(iter(self._addresses.values()))} is not seen "
-                    f"at {address} within {_REPLICATION_TIMEOUT_S:g} s: are they one database?"
+                    f"a table created at {next(iter(self._addresses.values()))} is not "
+                    f"visible at {address} after {_REPLICATION_TIMEOUT_S:g} s. Check that "
+                    "both servers belong to one database."
                 )
 
     async def _has_table(self, node: str) -> bool:
@@ -159,7 +162,7 @@ class _Running(program.Running):
 
 
 class Started(_Running):
-    """Servers that the test has started; their data are removed with the nodes."""
+    """Servers that the test started. Their data is removed with the nodes."""
 
     async def ready(self) -> None:
         """Wait until the first server accepts connections, and create the table."""
@@ -174,29 +177,32 @@ class Started(_Running):
 
 
 class ExistingServers(_Running):
-    """Servers that run before and after the test."""
+    """Existing servers, which are given with ``--endpoints``."""
 
-    async def look(self) -> None:
-        """Log in at every server before anything is written.
+    async def check_logins(self) -> None:
+        """Log in to every server before anything is written.
 
         Raises:
-            HostError: a server does not answer, or refuses the login.
+            HostError: a server does not respond, or rejects the login.
         """
         await asyncio.gather(*(self._log_in(node) for node in self._addresses))
+
+    look = check_logins  # the name in earlier releases
 
     async def _log_in(self, node: str) -> None:
         try:
             await (await self._connect(node)).close()
         except Definite as error:
             raise HostError(
-                f"cannot log in at {self._addresses[node]}: {error.detail}"
+                f"cannot log in to {self._addresses[node]}: {error.detail}"
             ) from None
 
     async def ready(self) -> None:
-        """Create the table, and wait until every server shows it: they must be one database.
+        """Create the table, and check that the servers share one database by waiting for it on each.
 
         Raises:
-            HostError: one does not, or the first server refuses to create it.
+            HostError: the first server cannot create the table, or it does not appear on another
+                server.
         """
         try:
             await self._make_table()
@@ -205,29 +211,29 @@ class ExistingServers(_Running):
         await self._await_table()
 
     async def stop(self) -> None:
-        """Drop the table; the servers keep running.
+        """Drop the table, and leave the servers running.
 
         Raises:
-            HostError: it could not be dropped.
+            HostError: the table could not be dropped.
         """
         try:
             async with closing(await self._connect(next(iter(self._addresses)))) as connection:
                 await connection.ask(self._table.drop)
         except (Definite, Undetermined) as error:
             raise HostError(
-                f"the test could not drop its table; drop it yourself by {self._table.drop}: "
-                f"{error.detail}"
+                f"could not drop the test's table: {error.detail}. Drop it yourself with: "
+                f"{self._table.drop}"
             ) from error
 
 
 class Replicated(Started):
-    """A primary and its replicas.  Clients write to the primary, and may read from their own node.
+    """A primary and its replicas. Clients write to the primary, and may read from their own node.
 
-    ``connect`` opens a connection to the primary for the clients of every node.
+    ``connect`` opens a connection to the primary, regardless of the client's node.
     """
 
     async def kv(self, node: str) -> Kv:
-        """A session with the primary, or for reads with the node's own server."""
+        """Open a session with the primary. With read-from=eventual, reads go to the node's server."""
         primary = KvSession(await self._connect(node), self._table)
         if not reads_own_node(self._spec):
             return primary
@@ -239,18 +245,18 @@ class Replicated(Started):
         return _ReadWriteSplit(primary, KvSession(replica, self._table))
 
     async def txn(self, node: str) -> Transactions:
-        """The same for transactions: only read-only ones go to the node's own server."""
+        """Open a session with the primary. Read-only transactions may go to the node's server."""
         primary = TxnSession(partial(self._connect, node), self._table, self._isolation)
         if not reads_own_node(self._spec):
             return await primary.open()
-        # Some replicas refuse the serializable level, which read-only servers do not need.
+        # Some replicas reject the serializable level, which a read-only server does not need.
         isolation = self._isolation.replace("serializable", "repeatable-read")
         replica = TxnSession(partial(self._connect_to_node, node), self._table, isolation)
         return _TxnReadWriteSplit(primary, replica)
 
 
 class _ReadWriteSplit:
-    """See ``contracts.workload.Kv``: reads and writes go to different servers."""
+    """A ``kv`` session that sends reads and writes to different servers."""
 
     def __init__(self, primary: KvSession, replica: KvSession) -> None:
         self._primary = primary
@@ -264,7 +270,7 @@ class _ReadWriteSplit:
 
 
 class _TxnReadWriteSplit:
-    """See ``contracts.workload.Transactions``: read-only transactions go to another server."""
+    """A ``txn`` session that sends read-only transactions to a replica."""
 
     def __init__(self, primary: TxnSession, replica: TxnSession) -> None:
         self._primary = primary

@@ -91,8 +91,8 @@ class KvSession:
         if old is None:
             try:
                 await self._connection.ask(self._table.add, key, text_of(new))
-            except Definite as refusal:
-                if refusal.code != "already-exists":
+            except Definite as rejection:
+                if rejection.code != "already-exists":
                     raise
                 return False
             return True

@@ -1,1 +1,1 @@
-"""An existing TiKV cluster, reached by the addresses of its placement driver."""
+"""Tests an existing TiKV cluster, given the addresses of its placement driver."""

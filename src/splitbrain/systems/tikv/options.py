@@ -1,4 +1,4 @@
-"""The options of the system ``tikv``."""
+"""The options of the ``tikv`` system."""
 
 from __future__ import annotations
 
@@ -9,10 +9,11 @@ from splitbrain.systems.minitikv.options import TxnClientOptions
 class TikvOptions(TxnClientOptions, owner="tikv"):
     ca: str | None = option(
         None,
-        "For TLS, the certificate file of the authority that signed the servers' certificates.",
+        "File with the certificate of the CA that signed the servers' certificates. Enables "
+        "TLS.",
     )
-    cert: str | None = option(None, "For TLS, the file with the client's certificate.")
-    key: str | None = option(None, "For TLS, the file with the client's private key.")
+    cert: str | None = option(None, "File with the client's TLS certificate.")
+    key: str | None = option(None, "File with the client's TLS private key.")
     mixed_keys: bool = option(
         False, "Allow the test to mix raw keys and transactional keys in one cluster."
     )

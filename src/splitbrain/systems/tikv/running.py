@@ -23,11 +23,11 @@ from splitbrain.systems.tikv.options import TikvOptions
 
 _READY_S = 10.0
 _MIN_VERSION: Final = (5, 0, 1)
-"""The first version with all requests of our client; compare-and-swap was the last to be added."""
+"""The first version that supports every request of splitbrain's client, including compare-and-swap."""
 
 
 class RunningTikv:
-    """A cluster that runs before and after the test; the test's keys have a prefix of their own."""
+    """An existing TiKV cluster, in which every key of the run has a unique prefix."""
 
     def __init__(
         self,
@@ -47,20 +47,20 @@ class RunningTikv:
         self._sessions = 0
         self._stores: list[StoreMeta] = []
         self._prefix = f"splitbrain/{secrets.token_hex(6)}/"
-        # TiKV may carry out a request that it refuses, unlike minitikv.
+        # Unlike minitikv, TiKV may execute a request even though it returns an error.
         self._options = ClientOptions(op_timeout_s=op_timeout_s, trust_refusals=False)
 
     async def ready(self) -> None:
-        """Wait until a key of the test can be read.
+        """Wait until a key with the test's prefix can be read.
 
         Raises:
-            NodeFailed: that fails.
-            HostError: a store is too old, or the cluster holds keys of the other kind.
+            NodeFailed: no read succeeds in time.
+            HostError: a store is too old, or the test would mix raw and transactional keys.
         """
-        await self._refuse_old()
-        # minitikv itself rejects keys of the other kind.
+        await self._check_store_versions()
+        # minitikv rejects mixed keys by itself.
         if not self._cluster.is_minitikv and not self._tikv_options.mixed_keys:
-            await self._refuse_mixture()
+            await self._check_key_kinds()
         end_ns = self._pacer.monotonic_ns() + int(_READY_S * 1e9)
         session: Any = await (self.txn if self._spec.vocabulary == "txn" else self.kv)(
             self._spec.nodes[0]
@@ -74,45 +74,46 @@ class RunningTikv:
                 problem = str(error)
             await self._pacer.sleep(0.2)
         first_store = next(iter(self._cluster.stores))
-        raise NodeFailed(first_store, f"no key can be read within {_READY_S:g} s: {problem}")
+        raise NodeFailed(first_store, f"no read succeeded within {_READY_S:g} s: {problem}")
 
     async def server_versions(self) -> Sequence[str]:
         name = "minitikv (as TiKV {})" if self._cluster.is_minitikv else "TiKV {}"
         return [name.format(store.version) for store in self._stores if store.version]
 
-    async def _refuse_old(self) -> None:
+    async def _check_store_versions(self) -> None:
         members, caller = tuple(self._cluster.members), SharedCaller(self._caller)
         stream, options = self._stream(), self._options
         regions = RegionClient(caller, self._pacer, members, stream, options, encoded=False)
         try:
             self._stores = list(await regions.pd.stores(regions.new_budget()))
-            refuse_old(self._stores)
+            reject_old_version(self._stores)
         except Definite as error:
             raise HostError(
-                f"{members[0]} does not list the cluster's stores: {error}"
+                f"cannot get the list of stores from {members[0]}: {error}"
             ) from None
         finally:
             await regions.close()
 
-    async def _refuse_mixture(self) -> None:
+    async def _check_key_kinds(self) -> None:
         members = tuple(self._cluster.members)
         own_kind = "txn" if self._spec.vocabulary == "txn" else "raw"
         caller = SharedCaller(self._caller)
         kind = await kind_of_keys(caller, self._pacer, members, self._stream(), self._options)
         if kind not in (None, own_kind):
-            descriptions = {"txn": "keys of transactions", "raw": "raw keys"}
+            descriptions = {"txn": "transactional keys", "raw": "raw keys"}
             raise HostError(
-                f"the cluster holds {descriptions[kind]}, and {self._spec.workload} writes "
-                f"{descriptions[own_kind]}: TiKV does not support both in one cluster; give the test a "
-                "cluster of its own, or mix them all the same by --option mixed-keys=true"
+                f"the cluster holds {descriptions[kind]}, but the workload "
+                f"{self._spec.workload} writes {descriptions[own_kind]}, and TiKV does not "
+                "support both in one cluster. Use a separate cluster, or override this "
+                "check with --option mixed-keys=true."
             )
 
     async def primaries(self) -> Sequence[str]:
-        """Unknown: each region has a leader of its own, and they are not nodes of the test."""
+        """Return no nodes, because each region has its own leader, which is not a node of the test."""
         return []
 
     async def kv(self, node: str) -> Kv:
-        """A session of raw operations that asks one of the stores first."""
+        """Open a raw-key session that contacts one of the stores first."""
         stream = self._stream()
         stores = tuple(self._cluster.stores)
         client = raw_client(
@@ -155,33 +156,37 @@ class RunningTikv:
         return self._random.stream("client", self._sessions)
 
     async def admin(self, action: str, arguments: Mapping[str, Any]) -> Mapping[str, Any]:
-        raise HarnessError(f"a cluster given by --endpoints has no action {action!r}")
+        raise HarnessError(
+            f"the admin action {action!r} is not available for a cluster given with --endpoints"
+        )
 
     async def probes(self) -> Mapping[str, int]:
-        """There are no seeded bugs."""
+        """Return no counters, because the system has no seeded bugs."""
         return {}
 
     async def stop(self) -> None:
-        """Close the connections; the cluster keeps running."""
+        """Close the connections, and leave the cluster running."""
         await self._caller.close()
 
 
-def refuse_old(stores: Iterable[StoreMeta]) -> None:
-    """Refuse (HostError) a cluster with a store that is too old for our client."""
+def reject_old_version(stores: Iterable[StoreMeta]) -> None:
+    """Raise HostError if a store is too old for splitbrain's client."""
     for store in stores:
         version = re.match(r"v?(\d+)\.(\d+)\.(\d+)", store.version)
         if version is not None and tuple(map(int, version.groups())) < _MIN_VERSION:
             raise HostError(
-                f"{store.node} runs TiKV {store.version}; the test needs "
-                f"{'.'.join(map(str, _MIN_VERSION))} or newer"
+                f"{store.node} runs TiKV {store.version}, but splitbrain requires "
+                f"{'.'.join(map(str, _MIN_VERSION))} or later"
             )
 
 
 async def _no_records() -> NoReturn:
-    raise Definite("no-dump", "a cluster given by --endpoints does not show its records")
+    raise Definite(
+        "no-dump", "cannot read the internal records of a cluster given with --endpoints"
+    )
 
 
 async def _no_comparison() -> NoReturn:
     raise Definite(
-        "not-compared", "replicas of a cluster given by --endpoints are not compared"
+        "not-compared", "cannot compare the replicas of a cluster given with --endpoints"
     )

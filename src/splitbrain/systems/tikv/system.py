@@ -1,8 +1,8 @@
-"""The system ``tikv``: a cluster that runs already, given by ``--endpoints``, with our client.
+"""The ``tikv`` system: an existing cluster (``--endpoints``), tested with splitbrain's own client.
 
-splitbrain does not control its processes, so it injects no faults: cause them yourself while the test
-runs.  The stores do not show their records, and replicas are not compared: the invariants that need
-these are listed as not checked.
+splitbrain does not control the cluster's processes, so it injects no faults. You can cause faults
+yourself while the test runs. The stores do not expose their internal records, and replicas are not
+compared. Invariants that depend on these are listed as not checked.
 
     splitbrain run bank --system tikv --endpoints 10.0.0.1:2379,10.0.0.2:2379
 """
@@ -17,7 +17,7 @@ from splitbrain.env import Pacer
 from splitbrain.env.random import Random
 from splitbrain.errors import RequestError
 from splitbrain.systems.endpoints import addresses_in
-from splitbrain.systems.existing_system import refuse_faults
+from splitbrain.systems.existing_system import reject_faults
 from splitbrain.systems.tikv.options import TikvOptions
 
 _OP_TIMEOUT_S = 5.0
@@ -28,57 +28,61 @@ OPTIONS = TikvOptions.declarations()
 
 
 def endpoints_of(spec: TestSpec) -> tuple[str, ...]:
-    """The addresses of PD.
+    """Return the addresses of PD.
 
     Raises:
-        RequestError: there are none, or one is invalid.
+        RequestError: there is no address, or an address is invalid.
     """
     from splitbrain.cluster.connection import is_address
 
     addresses = addresses_in(RunOptions.of(spec).endpoints or "")
     for address in addresses:
         if not is_address(address):
-            raise RequestError(f"--endpoints {address!r}: write it as HOST:PORT")
+            raise RequestError(
+                f"invalid address {address!r} in --endpoints: expected HOST:PORT"
+            )
     if not addresses:
-        raise RequestError("--system tikv needs --endpoints HOST:PORT,...: addresses of its PD")
+        raise RequestError(
+            "--system tikv requires the addresses of PD: --endpoints HOST:PORT,..."
+        )
     return addresses
 
 
 class Tikv(System):
-    """A TiKV cluster that runs already, given by --endpoints; no faults."""
+    """An existing TiKV cluster (--endpoints), tested without faults."""
 
     name = "tikv"
     takes_endpoints = True
     vocabularies = frozenset({"kv", "txn"})
     election_s = 10.0
-    """TiKV's raft-election-timeout as shipped."""
+    """TiKV's default Raft election timeout."""
 
     def default_op_timeout_s(self, spec: TestSpec) -> float:
         return _OP_TIMEOUT_S
 
     def validate(self, spec: TestSpec) -> None:
-        """Refuse tests that need control over the cluster.
+        """Reject tests that require control of the cluster.
 
         Raises:
-            RequestError: no addresses, or another substrate than ``local``.
-            Unsupported: faults.
+            RequestError: no address was given, or the substrate is not ``local``.
+            Unsupported: the test requests faults.
         """
         endpoints_of(spec)
         options = TikvOptions.of(spec)
         if options.ca is None and (options.cert, options.key) != (None, None):
             raise RequestError(
-                "options cert and key go with ca, the certificate of the "
-                "authority that signed them"
+                "options cert and key also require the option ca, the certificate of the CA "
+                "that signed them"
             )
-        refuse_faults(spec)
+        reject_faults(spec)
 
     async def start(
         self, spec: TestSpec, testbed: Testbed, random: Random, pacer: Pacer
     ) -> RunningSystem:
-        """Find the cluster.
+        """Discover the cluster through PD.
 
         Raises:
-            HostError: no PD answers.
+            HostError: no PD member responds.
             RequestError: a TLS file is invalid.
         """
         from splitbrain.cluster.connection import discover

@@ -1,4 +1,4 @@
-"""edge: against its own definition, applied to each read and each pair of writes, and by hand."""
+"""Tests of the edge checker, against a brute-force oracle and on small explicit histories."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def check(ops: list[Op] | History) -> Result:
 
 
 class Devices:
-    """Three devices with one list, whose proxies do what they should; the history of a random run."""
+    """Generates a random correct history of three devices that share one list."""
 
     def __init__(self, stream: Stream) -> None:
         self.stream = stream
@@ -75,7 +75,7 @@ class Devices:
 
 
 def with_error(stream: Stream, ops: list[Op]) -> list[Op]:
-    """One read lacks an element, has it twice, has two exchanged, or tells another age."""
+    """Corrupt one read by dropping, duplicating or swapping elements, or by understating its age."""
     reads = [op for op in ops if op.f == "read" and op.type == "ok" and len(op.value) > 1]
     op = stream.choice(reads)
     elements, position = list(op.value), int(stream.random() * (len(op.value) - 1))
@@ -93,7 +93,7 @@ def with_error(stream: Stream, ops: list[Op]) -> list[Op]:
 
 
 def is_correct(ops: list[Op]) -> bool:
-    """The promises, one after the other, for every read and every pair of writes."""
+    """The oracle, which checks each guarantee for every read and every pair of writes."""
     calls = list(History(ops).invocations())
     writes = {i.value: (i, c) for i, c in calls if i.f == "write" and c is not None}
     reads = [(i, c) for i, c in calls if i.f == "read" and c is not None]
@@ -127,7 +127,7 @@ def is_correct(ops: list[Op]) -> bool:
     return True
 
 
-def test_it_decides_as_its_definition_does() -> None:
+def test_checker_agrees_with_the_oracle() -> None:
     wrong = 0
     for seed in range(300):
         stream = Random(seed).stream("edge")
@@ -170,13 +170,13 @@ WRITTEN = [*call(0, "write", 1, 10), *call(0, "write", 2, 20), *call(1, "write",
         ),
     ],
 )
-def test_each_mistake_has_its_name(reads: list[Op], kind: str) -> None:
+def test_each_violation_has_its_anomaly_kind(reads: list[Op], kind: str) -> None:
     result = check([*WRITTEN, *reads])
     assert result.verdict == INVALID
     assert result.anomalies[0].kind == kind, result.summary
 
 
-def test_what_was_not_looked_for_is_unknown() -> None:
+def test_verdict_is_unknown_without_a_final_read() -> None:
     result = check([*WRITTEN, *call(0, "read", [1, 2, 3], 40)])
     assert (result.verdict, result.reason) == (UNKNOWN, "unread")
     assert result.stats["unread"] == 1

@@ -1,7 +1,7 @@
 """A real Kubernetes control plane on loopback: etcd, API server, controllers and scheduler.
 
 There is no kubelet or kube-proxy, because they change the sysctls and the firewall of the whole
-machine.  ``machines`` runs the Pods instead.  Every client gets an explicit kubeconfig.
+machine. ``machines`` runs the Pods instead. Every client gets an explicit kubeconfig.
 """
 
 from __future__ import annotations
@@ -35,20 +35,20 @@ _AUDIT_POLICY = {
 
 
 def find_program(name: str) -> str | None:
-    """A program in the directory of the real kube-apiserver, so that versions match, or on PATH."""
+    """Find a program next to the real kube-apiserver, so that versions match, or else on the PATH."""
     server = shutil.which("kube-apiserver")
     sibling = shutil.which(name, path=Path(server).resolve().parent) if server else None
     return sibling or shutil.which(name)
 
 
 def missing_programs() -> str:
-    """The reason why no control plane can run here; empty if it can."""
+    """Return a message that lists the missing programs, or "" if all are installed."""
     missing = ", ".join(name for name in _PROGRAMS if find_program(name) is None)
-    return missing and f"not installed: {missing} (see docs/kubernetes.md, Tests)"
+    return missing and f"not installed: {missing} (see CONTRIBUTING.md)"
 
 
 class ControlPlane:
-    """The servers' processes, and an administrator's access to the API."""
+    """The control plane's processes, and administrator access to its API."""
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
@@ -101,7 +101,7 @@ class ControlPlane:
         self.until(self._is_ready)
 
     def start_controllers(self) -> None:
-        """Apply custom resource definitions first: the garbage collector finds later ones slowly."""
+        """Start the controllers. Apply CRDs first, or the garbage collector finds them late."""
         options = (
             f"--kubeconfig={self.admin_config}",
             "--secure-port=0",
@@ -154,7 +154,7 @@ class ControlPlane:
         return path
 
     def call(self, method: str, path: str, body: Any = None) -> Any:
-        """Call the API as the administrator; raises ``requests.HTTPError`` if it is rejected."""
+        """Call the API as the administrator. Raise ``requests.HTTPError`` if the call is rejected."""
         kind = "merge-patch+json" if method == "PATCH" else "json"
         headers = {"Content-Type": f"application/{kind}"}
         response = self._session.request(
@@ -165,7 +165,7 @@ class ControlPlane:
         return response.json()
 
     def kubectl(self, *arguments: str, stdin: str = "", fails: bool = False) -> str:
-        """The output of kubectl, or its error message if it is expected to fail."""
+        """Run kubectl, and return its output, or its error message if ``fails`` is set."""
         result = subprocess.run(
             [str(find_program("kubectl")), f"--kubeconfig={self.admin_config}", *arguments],
             env={"HOME": str(self.directory)},
@@ -179,7 +179,7 @@ class ControlPlane:
         return result.stderr if fails else result.stdout
 
     def used_permissions(self, namespace: str) -> set[tuple[str, str, str]]:
-        """API group, resource and verb of each call that a service account has made here."""
+        """Return the API group, resource and verb of each service account call in the namespace."""
         used = set()
         for line in (self.directory / "audit.jsonl").read_text().split("\n")[:-1]:
             entry = json.loads(line)
@@ -204,7 +204,7 @@ class ControlPlane:
 
 @contextlib.contextmanager
 def control_plane(directory: Path, definition: dict) -> Iterator[ControlPlane]:
-    """A running control plane that has this custom resource definition."""
+    """Run a control plane with this custom resource definition."""
     with contextlib.closing(ControlPlane(directory)) as plane:
         plane.start_etcd()
         plane.start_api_server()

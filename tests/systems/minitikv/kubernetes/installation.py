@@ -1,4 +1,4 @@
-"""The operator in a new namespace, installed and used with kubectl as the manual describes."""
+"""Installs the operator in a new namespace, and uses it through kubectl as the docs describe."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ class Installation:
         return {item["metadata"]["name"]: item for item in items}
 
     def pods(self, cluster: str) -> dict[str, dict]:
-        """A cluster's Pods, by the names of their nodes."""
+        """Return a cluster's Pods, by node name."""
         return {
             pod["spec"]["hostname"]: pod
             for pod in self.objects("pods").values()
@@ -66,7 +66,7 @@ class Installation:
         return next((name for name in self.objects("pods") if name.startswith(OPERATOR)), "")
 
     def status(self, name: str) -> dict:
-        """The status for the current spec; empty until the operator has written it."""
+        """Return the status for the current spec, which is empty until the operator writes it."""
         body = self.plane.call("GET", f"{self._clusters}/{name}")
         status = body.get("status", {})
         return (

@@ -1,6 +1,6 @@
-"""A substitute for the kubelet: runs the Pods that the scheduler has placed, and reports their status.
+"""A substitute for the kubelet, which runs the scheduled Pods and reports their status.
 
-``runtimes`` has the two ways in which a Pod can run.
+``runtimes`` implements the two ways to run a Pod.
 """
 
 from __future__ import annotations
@@ -65,7 +65,7 @@ class Machines:
         self._runtime = runtime
         self._running: dict[str, Running] = {}
         self.lost_pods: set[str] = set()
-        """Pods whose machine is down: their programs are dead, and their deletion never completes."""
+        """Pods whose machine is down. Their programs are dead, and their deletion never completes."""
         self._stop = threading.Event()
         self._thread = threading.Thread(target=self._run, daemon=True)
 

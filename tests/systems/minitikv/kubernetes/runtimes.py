@@ -18,7 +18,7 @@ PORT = 20160
 _FAST_OPERATOR = """
 import sys
 from splitbrain.systems.minitikv.kubernetes import __main__, operator, rollout
-operator.LOOK_S, rollout._STABLE_S = 0.5, 2.0
+operator.RECONCILE_INTERVAL_S, rollout._STABLE_S = 0.5, 2.0
 sys.exit(__main__.main(sys.argv[1:]))
 """
 """An operator with shorter intervals, so that tests take less time."""
@@ -31,7 +31,7 @@ def _account_token(plane: ControlPlane, pod: dict) -> str:
 
 
 def _data_directory(plane: ControlPlane, pod: dict, volume: dict) -> Path:
-    """A directory that lasts as long as the claim."""
+    """Return a directory that lasts as long as the volume claim."""
     namespace, name = pod["metadata"]["namespace"], volume["persistentVolumeClaim"]["claimName"]
     claim = plane.call("GET", f"/api/v1/namespaces/{namespace}/persistentvolumeclaims/{name}")
     return plane.directory / claim["metadata"]["uid"]
@@ -113,14 +113,14 @@ class _Container:
 class Containers:
     """Runs Pods in Docker, with the image, command, user, security context and mounts of their spec.
 
-    Nodes have their own addresses on Docker's default bridge.  The operator uses the host's network,
+    Nodes have their own addresses on Docker's default bridge. The operator uses the host's network,
     because the API server listens only on loopback.
 
     Args:
         plane: the control plane.
-        client: of the Docker engine.
+        client: the Docker client.
         domain: the DNS domain of the cluster.
-        nameserver: the address of its DNS server.
+        nameserver: the address of the cluster's DNS server.
     """
 
     def __init__(self, plane: ControlPlane, client: Any, domain: str, nameserver: str) -> None:

@@ -1,4 +1,4 @@
-"""What the operator concludes from the answers of Kubernetes and of the placement driver."""
+"""Tests of the steps and conditions that the operator derives from what it observes."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ def pod(
     spec: ResourceSpec = SPEC,
     **status: object,
 ) -> dict:
-    """A Pod as the API server has it."""
+    """Return a Pod as the API server would report it."""
     ready = {
         "type": "Ready",
         "status": str(not silent_s),
@@ -66,7 +66,7 @@ def pod(
 
 
 def topology(*stores: str, tombstone: str = "") -> WatchTopologyReply:
-    """One region on the first three stores."""
+    """Return a topology with one region on the first three stores."""
     metas = tuple(
         StoreMeta(int(name[1:]), name, state=StoreState(2 * (name == tombstone)))
         for name in stores
@@ -81,31 +81,31 @@ def step(pods: list, reply: WatchTopologyReply | None, old_nodes: tuple = (), sp
     return str(next_step(spec, observe(spec, pods, claims, reply, old_nodes, NOW)))
 
 
-def test_steps_follow_from_what_is_observed() -> None:
+def test_next_step_depends_on_the_observed_state() -> None:
     stores = ("n1", "n2", "n3")
     pods = [pod(node) for node in NODES]
     assert step(pods, topology(*stores)) == "None"
     with_silent_store = [*pods[:3], pod("n3", silent_s=120)]
     assert step(with_silent_store, topology(*stores)).startswith(
-        "stop store n3: it has been silent for 2 min"
+        "stop store n3: it has not responded for 2 min"
     )
     old_nodes = tuple(NodeStatus(name=name, membership="up", regions=1) for name in stores)
     assert step(with_silent_store, None, old_nodes) == "None", (
-        "without the placement driver nothing is given up"
+        "no store is given up while the placement driver is unreachable"
     )
 
     missing_node = NodeStatus(
         name="n3", membership="up", silent_since=write_time(NOW - timedelta(seconds=9))
     )
     assert step(pods[:3], topology(*stores), (missing_node,)).startswith(
-        "restart n3: its process ended 9"
+        "restart n3: its process exited 9"
     )
     deleted_pod = {
         **pods[3],
         "metadata": {**pods[3]["metadata"], "deletionTimestamp": write_time(NOW)},
     }
     assert step([*pods[:3], deleted_pod], topology(*stores)) == "None", (
-        "its answer was good until now"
+        "the node was responding until now"
     )
 
     larger_spec = ResourceSpec(stores=4, placement_drivers=1)
@@ -130,7 +130,7 @@ def conditions(
     spec: ResourceSpec = SPEC,
     claims: tuple = (),
 ) -> dict[str, str]:
-    """The status and reason of each condition."""
+    """Return the status and reason of each condition."""
     status = status_of(
         spec, observe(spec, pods, claims, reply, old_nodes, NOW), None, {}, 1, NOW
     )
@@ -142,8 +142,8 @@ def with_region(**changes: object) -> WatchTopologyReply:
     return msgspec.structs.replace(SERVING, regions=(region,))
 
 
-def test_conditions_raise_no_false_alarm() -> None:
-    """While a store joins, and after a change of the placement driver's leader."""
+def test_conditions_raise_no_false_alarms() -> None:
+    """Covers a joining store, and a change of the placement driver's leader."""
     healthy = {
         "Ready": "True Serving",
         "Progressing": "False AsSpecified",
@@ -185,7 +185,7 @@ UNSCHEDULABLE = {
 def test_pods_that_cannot_start_degrade_the_cluster(
     age_s: int, status: dict, reason: str
 ) -> None:
-    """Both the first Pods, and that of an added store."""
+    """Covers both the initial Pods and the Pod of an added store."""
 
     def stuck(node: str) -> dict:
         return pod(node, silent_s=age_s, age_s=age_s, **{"phase": "Pending", **status})
@@ -210,7 +210,7 @@ def test_nodes_that_run_but_do_not_work_degrade_the_cluster() -> None:
     assert conditions(PODS, SERVING, claims=(without_pod,))["Degraded"] == "True NodesSilent"
 
 
-def test_silent_nodes_are_reported() -> None:
+def test_unresponsive_nodes_are_reported() -> None:
     expected = {
         "Ready": "True Serving",
         "Progressing": "True Waiting",
@@ -247,10 +247,13 @@ def test_serving_pods_get_new_resources_one_at_a_time() -> None:
         ({"resources": {"requests": {"memory": "1Gi"}, "limits": {"memory": "1G"}}}, "exceeds"),
         ({"cpus": 0.5, "resources": {"requests": {"cpu": 1}}}, "limit, which is 500m"),
         ({"cpus": 1, "resources": {"limits": {"cpu": 2}}}, "remove one of them"),
-        ({"placement_driver_resources": {"limits": {"cpu": "many"}}}, "is not a quantity"),
+        (
+            {"placement_driver_resources": {"limits": {"cpu": "many"}}},
+            "is not a valid quantity",
+        ),
     ],
 )
-def test_resources_that_no_pod_can_have_are_rejected(spec: dict, message: str) -> None:
+def test_invalid_resources_are_rejected(spec: dict, message: str) -> None:
     with pytest.raises(InvalidSpec, match=message):
         read_resource_spec(spec)
 
@@ -277,8 +280,8 @@ def test_manifests_need_a_valid_image_and_namespace(
     assert result.exit_code == (0 if is_valid else 2), result.output
 
 
-def test_a_store_that_is_still_being_installed_is_not_given_up() -> None:
-    """Images may take longer than ``replace_after``."""
+def test_store_with_a_pending_pod_is_not_replaced() -> None:
+    """Pulling an image may take longer than ``replace_after``."""
     pending_pods = [pod(node, silent_s=600, phase="Pending") for node in NODES]
     assert step(pending_pods, None) == "None"
     silent_pods = [pod(node, silent_s=600) for node in NODES]
@@ -307,7 +310,9 @@ def test_nodes_can_read_their_configuration() -> None:
 
 
 @pytest.mark.parametrize("module", [MODULE, "splitbrain.systems.minitikv.kubernetes"])
-def test_the_image_has_what_the_operator_imports(tmp_path: Path, module: str) -> None:
+def test_image_contains_every_module_that_the_operator_imports(
+    tmp_path: Path, module: str
+) -> None:
     for name, content in read_source(OPERATOR_VARIANT).files.items():
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_bytes(content)
@@ -337,7 +342,7 @@ def test_the_image_has_what_the_operator_imports(tmp_path: Path, module: str) ->
         {"rules": [{"metric": "cpu", "above": 0}]},
     ],
 )
-def test_the_schema_is_that_of_the_spec(spec: dict) -> None:
+def test_schema_accepts_the_same_specs_as_the_parser(spec: dict) -> None:
     schema = spec_schema()
     assert set(schema["properties"]) == set(ResourceSpec.__struct_fields__)
     assert all(inner["description"] for inner in schema["properties"].values())
@@ -347,5 +352,5 @@ def test_the_schema_is_that_of_the_spec(spec: dict) -> None:
         valid = True
     except InvalidSpec:
         valid = False
-    # OpenAPI 3.0 has the exclusiveMinimum of this draft.
+    # OpenAPI 3.0 defines exclusiveMinimum as Draft 4 does.
     assert jsonschema.Draft4Validator(schema).is_valid(spec) is valid

@@ -1,6 +1,6 @@
-"""The operator against a real control plane, used through kubectl.
+"""Tests of the operator against a real control plane, through kubectl.
 
-Most tests run the Pods as local processes.  Those marked ``docker`` run them from the real image.
+Most tests run the Pods as local processes. Those marked ``docker`` run them from the real image.
 """
 
 from __future__ import annotations
@@ -88,8 +88,8 @@ def _granted_permissions() -> set[tuple[str, str, str]]:
     }
 
 
-def test_a_lost_machine_is_replaced(kubernetes: Installation) -> None:
-    """The cluster keeps its data, and is deleted with its resource."""
+def test_lost_machine_is_replaced(kubernetes: Installation) -> None:
+    """The cluster keeps its data, and is deleted together with its resource."""
     spec = {"stores": 3, "placement_drivers": 1, "recovery": {"replace_after": "10s"}}
     kubernetes.apply("demo", **spec)
     kubernetes.wait("demo", "Progressing", "False")
@@ -98,10 +98,12 @@ def test_a_lost_machine_is_replaced(kubernetes: Installation) -> None:
     assert asyncio.run(_count_keys(driver, write=True)) == 50
 
     kubernetes.machines.lost_pods.add("demo-n2")
-    assert kubernetes.wait("demo", "Degraded") == "n2: no answer"
+    assert kubernetes.wait("demo", "Degraded") == "no response from n2"
     kubernetes.wait("demo", "Progressing", "False")
     kubernetes.wait("demo", "Degraded", "False")
-    assert {"n1", "n2", "n3"} < kubernetes.stores("demo"), "the Pod of n2 waits for its machine"
+    assert {"n1", "n2", "n3"} < kubernetes.stores("demo"), (
+        "the Pod of n2 remains until its machine is back"
+    )
     kubernetes.apply("demo", **spec, placement_driver_resources={"requests": {"cpu": "100m"}})
     kubernetes.wait("demo", "Progressing", "False")  # that Pod does not block an update
     kubernetes.machines.lost_pods.clear()
@@ -130,7 +132,7 @@ def test_a_lost_machine_is_replaced(kubernetes: Installation) -> None:
 def test_unschedulable_pods_are_reported_and_follow_new_requests(
     kubernetes: Installation,
 ) -> None:
-    """Pending Pods are replaced immediately, and running ones one at a time with their data."""
+    """Pending Pods are replaced immediately. Running Pods are replaced one at a time, keeping data."""
 
     def requests() -> list[dict]:
         containers = [pod["spec"]["containers"][0] for pod in kubernetes.pods("demo").values()]
@@ -155,8 +157,8 @@ def test_unschedulable_pods_are_reported_and_follow_new_requests(
     assert asyncio.run(_count_keys(kubernetes.driver_address("demo"), write=False)) == 50
 
 
-def test_names_and_quantities_that_cannot_work_are_rejected(kubernetes: Installation) -> None:
-    """By the schema; and by the operator, if the resource was created under an older schema."""
+def test_invalid_names_and_quantities_are_rejected(kubernetes: Installation) -> None:
+    """The schema rejects them. The operator does too, if an older schema admitted the resource."""
     names = ("my.db", "1demo", "d" * 64)
     cases = [(resource(name), "metadata.name") for name in names] + [
         (resource("demo", stores="x"), "spec.stores"),
@@ -184,7 +186,7 @@ def test_names_and_quantities_that_cannot_work_are_rejected(kubernetes: Installa
 
 
 def _try_to_apply(kubernetes: Installation, name: str) -> bool:
-    """The API server needs a moment to load a changed schema."""
+    """Return whether the resource is accepted. The API server loads a new schema with a delay."""
     with contextlib.suppress(AssertionError):
         kubernetes.apply(name, **SMALL)
         return True
@@ -199,7 +201,7 @@ def test_rejected_specs_and_calls_are_reported(kubernetes: Installation) -> None
         kubernetes.wait("small", "Degraded")
 
     kubernetes.apply("small", stores=2)
-    wait_for_message("3 replicas need 3 stores or more, and stores is 2")
+    wait_for_message("3 replicas require at least 3 stores, but stores is 2")
     assert not kubernetes.pods("small")
 
     kubernetes.kubectl("create", "service", "clusterip", "small", "--clusterip=None")
@@ -215,7 +217,9 @@ def test_rejected_specs_and_calls_are_reported(kubernetes: Installation) -> None
     kubernetes.kubectl("delete", "validatingwebhookconfiguration", "unreachable")
     wait_for_message("exceeded quota")
     kubernetes.apply("small", **SMALL | {"placement_drivers": 3})
-    assert "cannot change to 3" in kubernetes.wait("small", "Degraded", reason="InvalidSpec")
+    assert "cannot change from 1 to 3" in kubernetes.wait(
+        "small", "Degraded", reason="InvalidSpec"
+    )
     kubernetes.apply("small", **SMALL)
     kubernetes.kubectl("delete", "quota", "few")
     kubernetes.wait("small", "Progressing", "False", "AsSpecified")
@@ -236,7 +240,7 @@ def test_rejected_specs_and_calls_are_reported(kubernetes: Installation) -> None
 
 
 def _unreachable_webhook(namespace: str) -> str:
-    """An admission webhook for Pods, at a loopback port where nothing listens."""
+    """Return an admission webhook for Pods, at a loopback port where nothing listens."""
     webhook = {
         "name": "unreachable.splitbrain.test",
         "clientConfig": {"url": f"https://127.0.0.1:{find_port()}/"},
@@ -297,7 +301,7 @@ def engine() -> Iterator[Any]:
 
 @pytest.fixture(scope="module")
 def image(engine: Any) -> str:
-    """The image of ``splitbrain image build --operator``."""
+    """Build the same image as ``splitbrain image build --operator``."""
     try:
         images.ensure_image(engine)
     except SplitbrainError as error:
@@ -336,7 +340,7 @@ def test_the_operator_runs_from_its_image(
 
 @pytest.fixture
 def coredns(engine: Any, plane: ControlPlane, tmp_path: Path) -> Iterator[tuple[str, Path]]:
-    """The address and query log of a CoreDNS on Docker's bridge, which forwards no query."""
+    """Run CoreDNS on Docker's bridge without forwarding, and yield its address and query log."""
     if shutil.which("coredns") is None or os.geteuid() != 0:
         pytest.skip("needs coredns on PATH, and root to listen on port 53")
     subnet = engine.networks.get("bridge").attrs["IPAM"]["Config"][0]["Subnet"]
@@ -377,7 +381,7 @@ asyncio.run(main())
 def test_a_cluster_in_containers_makes_no_dns_queries_while_idle(
     image: str, engine: Any, plane: ControlPlane, namespace: str, coredns: tuple[str, Path]
 ) -> None:
-    """Nodes find each other through CoreDNS, also after all Pods have been replaced."""
+    """Nodes find each other through CoreDNS, even after all Pods have been replaced."""
     nameserver, query_log = coredns
     runtime = Containers(plane, engine, DOMAIN, nameserver)
 

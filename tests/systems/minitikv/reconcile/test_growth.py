@@ -1,4 +1,4 @@
-"""A week of the real placement driver, rules and plan above modelled stores."""
+"""Simulates data growth with the real placement driver, rules and plan, on modeled stores."""
 
 import itertools
 import math
@@ -9,7 +9,7 @@ from splitbrain.systems.minitikv.reconcile.spec import spec_of
 UNDOES = {"add-store": "drain-store", "drain-store": "add-store"}
 
 
-def test_rules_add_stores_while_data_grow_tenfold_and_then_rest():
+def test_rules_add_just_enough_stores_for_tenfold_growth():
     spec = spec_of({"stores": 3, "max_stores": 12})
     week = simulate(spec, lambda share: 1 + 9 * share, days=1)
     assert [step.action for _, step in week.steps] == ["add-store"] * 5
@@ -18,7 +18,7 @@ def test_rules_add_stores_while_data_grow_tenfold_and_then_rest():
     assert any("will be full in" in line.text for line in week.lines)
 
 
-def test_waves_of_data_never_undo_a_step_within_an_hour_nor_pass_the_most():
+def test_fluctuating_data_respects_the_cooldown_and_max_stores():
     spec = spec_of({"stores": 3, "max_stores": 6, "sites": ["north", "south"]})
     week = simulate(spec, lambda share: 4 - 3 * math.cos(4 * math.pi * share), days=1.5, seed=5)
     actions = [(time_s, step.action) for time_s, step in week.steps]
@@ -29,14 +29,14 @@ def test_waves_of_data_never_undo_a_step_within_an_hour_nor_pass_the_most():
     assert (week.stores, week.status) == (3, "as specified")
 
 
-def test_more_load_than_stores_are_allowed_is_reported():
+def test_load_beyond_max_stores_is_reported():
     week = simulate(spec_of({}), lambda share: 1 + 9 * share, until_full=True)
     assert not week.steps
     assert week.full_s is not None
     assert "but max_stores is 3" in " ".join(line.text for line in week.lines)
 
 
-def test_a_busy_processor_gets_more_time_up_to_the_limit():
+def test_cpu_limit_is_raised_up_to_max_cpus():
     spec = spec_of({"cpus": 1, "max_cpus": 2, "disk": "1T"})
     week = simulate(spec, lambda share: 1 + 3 * share, days=1)
     cpus_by_store = {step.node: step.cpus for _, step in week.steps}

@@ -1,4 +1,4 @@
-"""Steps from any cluster to any specification, carried out by the real core of the placement driver."""
+"""Tests of the steps from any cluster to any specification, using the placement driver's core."""
 
 import msgspec
 import pytest
@@ -30,7 +30,7 @@ MEMBERSHIPS = {
 
 
 class OperatedFarm:
-    """A farm whose stores are started, drained and removed by steps; checks each of them."""
+    """A farm whose stores are started, drained and removed by steps. It checks every step."""
 
     def __init__(self, spec, stores, regions, seed):
         self.spec = spec
@@ -66,7 +66,7 @@ class OperatedFarm:
         )
 
     def step(self):
-        """Decide, act and let a second pass; the step."""
+        """Take the next step, advance time by one second, and return the step."""
         step = next_step(self.spec, self.state())
         if step is not None:
             self.act(step.action, int(step.node.removeprefix("n")))
@@ -102,7 +102,7 @@ class OperatedFarm:
             farm.alive.discard(number)
 
     def kill(self, number, *, for_good):
-        """End a store, or let its process hang for ever."""
+        """Kill a store or, with ``for_good``, make its process hang forever."""
         self.farm.alive.discard(number)
         if not for_good:
             self.processes.discard(number)
@@ -116,7 +116,7 @@ class OperatedFarm:
 
 @settings(max_examples=15)
 @given(data=st.data())
-def test_the_steps_lead_to_the_specification_and_each_is_safe(data):
+def test_steps_are_safe_and_reach_the_specification(data):
     replicas = data.draw(st.sampled_from([1, 3, 3, 5]))
     count = st.integers(replicas, replicas + 4)
     stores, regions = data.draw(count), data.draw(st.integers(1, 30))
@@ -141,30 +141,30 @@ def stores(*names, **fields):
     return tuple(StoreState(name=name, **fields) for name in names)
 
 
-def test_a_new_store_comes_to_the_site_with_the_fewest():
+def test_new_store_goes_to_the_site_with_the_fewest_stores():
     spec = spec_of({"stores": 4, "sites": ["north", "south"]})
     present_stores = (*stores("n1", "n3", site="north"), *stores("n2", site="south"))
     spares = (Spare(name="n5", site="north"), Spare(name="n4", site="south"))
     step = next_step(spec, ClusterState(stores=present_stores, spares=spares))
-    assert str(step) == "add store n4 at south: 3 of 4 stores are there"
+    assert str(step) == "add store n4 at south: the cluster has 3 of 4 stores"
     present_stores += stores("n4", site="south") + stores("n5", site="north")
     assert next_step(spec, ClusterState(stores=present_stores)).node == "n5"
 
 
 @pytest.mark.parametrize(
-    ("change", "words"),
+    ("change", "message"),
     [
         ({"incomplete": 2}, "waiting for the replicas of 2 regions"),
         ({"reachable": False}, "waiting for the placement driver"),
-        ({"full": True}, "n4 stays: without it the disks of the others would be 93% full"),
+        ({"full": True}, "keeping n4, because the other disks would be 93% full without it"),
     ],
 )
-def test_no_store_leaves_while_that_could_lose_data(change, words):
+def test_no_store_is_drained_while_that_could_lose_data(change, message):
     sizes = {"disk_used": 70, "disk_size": 100} if change.pop("full", False) else {}
     state = ClusterState(stores=stores("n1", "n2", "n3", "n4", **sizes), **change)
     spec = spec_of({"stores": 3})
     assert next_step(spec, state) is None
-    assert status(spec, state) == words
+    assert status(spec, state) == message
 
 
 def test_the_only_replica_is_never_given_up():
@@ -176,15 +176,17 @@ def test_the_only_replica_is_never_given_up():
     assert next_step(spec_of({}), without_majority) is None
 
 
-def test_a_member_that_cannot_be_started_does_not_keep_the_others_waiting():
+def test_member_that_cannot_start_does_not_block_other_steps():
     drivers = (DriverState(name="pd1", ended=True, silent_s=70.0),)
     state = ClusterState(stores=stores("n1", "n2", "n3"), drivers=drivers)
-    assert str(next_step(spec_of({}), state)) == "restart pd1: its process ended 1 min 10 s ago"
+    assert (
+        str(next_step(spec_of({}), state)) == "restart pd1: its process exited 1 min 10 s ago"
+    )
     state = msgspec.structs.replace(state, spares=(Spare(name="n4"),))
     assert next_step(spec_of({"stores": 4}), state).node == "n4"
 
 
-def test_after_a_long_outage_of_all_nodes_they_are_started_again():
+def test_all_nodes_are_restarted_after_a_long_total_outage():
     state = ClusterState(
         stores=stores("n1", "n2", "n3", ended=True, silent_s=900.0),
         drivers=(DriverState(name="pd1", ended=True, silent_s=900.0),),
@@ -197,7 +199,7 @@ def test_after_a_long_outage_of_all_nodes_they_are_started_again():
     assert restarted == [("restart", name) for name in ("pd1", "n1", "n2", "n3")]
 
 
-def test_rules_add_no_store_beyond_the_most():
+def test_rules_add_no_stores_beyond_max_stores():
     wish = Wish(stores=9, reason="n1 has 6,000 regions")
     spec = spec_of({"stores": 3, "max_stores": 4})
     spares = (Spare(name="n4"), Spare(name="n5"))

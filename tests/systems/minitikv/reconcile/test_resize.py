@@ -1,11 +1,11 @@
-"""A cluster that grows from three stores to five and shrinks back while clients work and nodes die."""
+"""A cluster grows from three stores to five and shrinks again, while clients run and nodes die."""
 
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.runner import catalog
 from tests.runs import run_in_memory
 
 
-def test_a_bank_keeps_its_total_while_the_cluster_grows_and_shrinks():
+def test_bank_keeps_its_total_while_the_cluster_grows_and_shrinks():
     spec = TestSpec(
         workload="bank",
         substrate="sim",
@@ -24,15 +24,15 @@ def test_a_bank_keeps_its_total_while_the_cluster_grows_and_shrinks():
     assert steps[:2] == [
         [
             "3 stores became 5",
-            "add store n4: 3 of 5 stores are there",
-            "add store n5: 4 of 5 stores are there",
+            "add store n4: the cluster has 3 of 5 stores",
+            "add store n5: the cluster has 4 of 5 stores",
         ],
         [
             "5 stores became 3",
-            "drain store n5: 5 stores are there, and 3 are wanted",
-            "remove store n5: it holds no data any more",
-            "drain store n4: 4 stores are there, and 3 are wanted",
-            "remove store n4: it holds no data any more",
+            "drain store n5: the cluster has 5 stores, but needs only 3",
+            "remove store n5: it no longer holds any data",
+            "drain store n4: the cluster has 4 stores, but needs only 3",
+            "remove store n4: it no longer holds any data",
         ],
     ]
     assert any(op.f == "start-kill" for op in run.history)

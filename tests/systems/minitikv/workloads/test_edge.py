@@ -1,4 +1,4 @@
-"""The workload ``edge``: proxies are valid under all faults, and mistakes in them are found."""
+"""Tests of the ``edge`` workload: correct proxies are valid under faults, and buggy ones are not."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from tests.runs import record_run
 CATALOG = catalogs.builtin()
 
 
-def judge_spec(spec: TestSpec, deliver_: Any = deliver) -> Result:
+def run_and_check(spec: TestSpec, deliver_: Any = deliver) -> Result:
     workloads = {"edge": partial(edge, deliver=deliver_)}
     catalog = msgspec.structs.replace(CATALOG, workloads=workloads)
     test = resolve(spec, catalog)
@@ -29,8 +29,8 @@ def judge_spec(spec: TestSpec, deliver_: Any = deliver) -> Result:
     return evaluate_run(catalogs.parts_of(test.spec, catalog), history)
 
 
-class NumberElsewhere:
-    """Keys of a transaction, except for the number of the last write, which is stored outside of it."""
+class NumberOutsideTransaction:
+    """A transaction's keys, except that the last write's number is stored outside the transaction."""
 
     def __init__(self, keys: Keys, numbers: dict[str, bytes], key: str) -> None:
         self._keys = keys
@@ -55,21 +55,21 @@ def outside_the_transaction() -> Any:
 
     async def wrong(keys: Keys, batch: Batch) -> Answer:
         key = number_key(batch.identity)
-        return await deliver(NumberElsewhere(keys, numbers, key), batch)
+        return await deliver(NumberOutsideTransaction(keys, numbers, key), batch)
 
     return wrong
 
 
 async def without_a_number(keys: Keys, batch: Batch) -> Answer:
-    return await deliver(NumberElsewhere(keys, {}, number_key(batch.identity)), batch)
+    return await deliver(NumberOutsideTransaction(keys, {}, number_key(batch.identity)), batch)
 
 
 SHORT = TestSpec(workload="edge", substrate="sim", seed=3, time_limit_s=10.0)
 
 
-def test_proxies_are_right_while_links_and_stores_fail() -> None:
+def test_proxies_are_valid_under_link_and_store_faults() -> None:
     spec = msgspec.structs.replace(SHORT, nemesis=("kill", "partition"), time_limit_s=15.0)
-    result = judge_spec(spec)
+    result = run_and_check(spec)
     assert result.verdict == "valid", result.summary
     assert result.checkers["edge"].stats["acknowledged"] > 500
 
@@ -78,18 +78,18 @@ def test_proxies_are_right_while_links_and_stores_fail() -> None:
     ("wrong", "kind"),
     [(outside_the_transaction(), "lost-element"), (without_a_number, "duplicate-element")],
 )
-def test_a_number_outside_the_transaction_is_found(wrong: Any, kind: str) -> None:
-    result = judge_spec(SHORT, wrong)
+def test_write_number_stored_outside_the_transaction_is_detected(wrong: Any, kind: str) -> None:
+    result = run_and_check(SHORT, wrong)
     assert result.verdict == "invalid"
     assert kind in {anomaly.kind for anomaly in result.checkers["edge"].anomalies}
 
 
-def test_the_harness_lets_a_final_read_wait_for_a_slow_delivery() -> None:
+def test_harness_lets_a_final_read_wait_for_a_slow_delivery() -> None:
     async def never(keys: Keys, batch: Batch) -> Answer:
         raise Definite("unavailable")
 
     options = {"op-timeout": 1.0, "require-recovery": True, "recovery-seconds": 5, "keys": 2}
-    result = judge_spec(
+    result = run_and_check(
         msgspec.structs.replace(SHORT, time_limit_s=1.0, options=options), never
     )
     assert result.checkers["edge"].reason == "unread"
@@ -101,7 +101,7 @@ def test_the_harness_lets_a_final_read_wait_for_a_slow_delivery() -> None:
 def test_two_thousand_proxies_with_links_up_a_third_of_the_time_lose_nothing() -> None:
     options = {
         "keys": 2000,
-        "key-life": 1_000_000,  # none is retired
+        "key-life": 1_000_000,  # no key is retired
         "read-share": 0.02,
         "restart-share": 0.001,
         "link-share": 0.3,
@@ -109,7 +109,7 @@ def test_two_thousand_proxies_with_links_up_a_third_of_the_time_lose_nothing() -
         "gather-s": 5.0,
         "check-seconds": 1000.0,
     }
-    result = judge_spec(
+    result = run_and_check(
         msgspec.structs.replace(SHORT, rate_hz=2100.0, time_limit_s=50.0, options=options)
     )
     assert result.verdict == "valid", result.summary

@@ -1,4 +1,4 @@
-"""``--check replicas`` on whole runs in the simulator, and at the end of any workload."""
+"""Tests of ``--check replicas`` in complete simulated runs."""
 
 from __future__ import annotations
 
@@ -45,10 +45,10 @@ def test_replicas_are_equal_after_faults(tmp_path, workload: str) -> None:
     assert client_ops[-1].f == "replicas"
 
 
-def test_a_replica_that_lacks_writes_is_found_where_no_client_sees_it(
+def test_divergent_replica_is_detected_although_no_client_reads_it(
     tmp_path, monkeypatch
 ) -> None:
-    """A follower skips every twentieth write, and no client reads there."""
+    """A follower skips every twentieth write, and no client reads from it."""
     execute, count = Peer._execute, itertools.count(1)
 
     def forgetful(self, command):
@@ -65,8 +65,10 @@ def test_a_replica_that_lacks_writes_is_found_where_no_client_sees_it(
 
 
 @pytest.mark.parametrize("required", [False, True])
-def test_a_replica_that_never_catches_up_is_no_recovery(monkeypatch, required: bool) -> None:
-    """Clients are served without it."""
+def test_replica_that_never_catches_up_fails_require_recovery(
+    monkeypatch, required: bool
+) -> None:
+    """Clients are still served by the other replicas."""
     step, count = Raft.step, itertools.count()
 
     def lagging(self, message, now_ns):
@@ -87,9 +89,9 @@ def test_a_replica_that_never_catches_up_is_no_recovery(monkeypatch, required: b
     ) == required
 
 
-@pytest.mark.parametrize(("every_s", "seen"), [(0.0, False), (0.2, True)])
-def test_a_difference_that_is_gone_at_the_end_is_found_during_the_test(
-    monkeypatch, every_s: float, seen: bool
+@pytest.mark.parametrize(("every_s", "detected"), [(0.0, False), (0.2, True)])
+def test_transient_difference_is_detected_by_periodic_comparison(
+    monkeypatch, every_s: float, detected: bool
 ) -> None:
     """A follower misses some consecutive writes, which later ones overwrite."""
     execute, count = Peer._execute, itertools.count(1)
@@ -111,15 +113,15 @@ def test_a_difference_that_is_gone_at_the_end_is_found_during_the_test(
             "ops-per-key-max": 10_000,
         },
     )
-    assert ("replica-divergence" in run_in_memory(spec, builtin()).kinds) == seen
+    assert ("replica-divergence" in run_in_memory(spec, builtin()).kinds) == detected
 
 
-def test_it_is_asked_last_and_again_a_few_times_only() -> None:
+def test_final_comparison_is_attempted_at_most_three_times() -> None:
     ops = invocations(FinalComparison(first=None), seed=1)
     assert [op.f for op in ops] == ["replicas"] * 3  # replies without a value are incomplete
 
 
-def test_other_systems_and_other_checks_are_refused_by_a_line() -> None:
+def test_unsupported_system_and_unknown_check_are_rejected() -> None:
     class Other(Minitikv):
         name = "other"
         checks = frozenset[str]()

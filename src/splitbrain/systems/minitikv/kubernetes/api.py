@@ -34,7 +34,7 @@ _TIMEOUT = aiohttp.ClientTimeout(total=35)
 """Longer than the timeout of an admission webhook, so that a webhook failure is reported."""
 
 
-class Refusal(Exception):
+class ApiError(Exception):
     """The API server rejected a call. ``code`` is the HTTP status."""
 
     def __init__(self, code: int, message: str) -> None:
@@ -45,7 +45,7 @@ class Refusal(Exception):
 class Api:
     """Accesses the API objects of one cluster. Create it with :func:`open_api`.
 
-    A failed call raises :class:`Refusal`, or ``aiohttp.ClientError`` if a retry may succeed.
+    A failed call raises :class:`ApiError`, or ``aiohttp.ClientError`` if a retry may succeed.
     """
 
     def __init__(self, session: aiohttp.ClientSession, server: str, owner: Owner) -> None:
@@ -69,8 +69,8 @@ class Api:
         options = {"preconditions": {"uid": metadata["uid"]}}
         try:
             await self._call("DELETE", f"{plural}/{metadata['name']}", json=options)
-        except Refusal as refusal:
-            if refusal.code not in (404, 409):
+        except ApiError as error:
+            if error.code not in (404, 409):
                 raise
 
     async def _call(self, method: str, path: str, **arguments: Any) -> dict[str, Any]:
@@ -87,7 +87,7 @@ class Api:
             if response.status >= 400:
                 message = reply.get("message") if isinstance(reply, dict) else None
                 reason = message or f"{method} {path}: {response.status} {response.reason}"
-                raise Refusal(response.status, reason)
+                raise ApiError(response.status, reason)
             assert isinstance(reply, dict), f"{method} {path} must return a JSON object"
             return reply
 

@@ -17,8 +17,8 @@ from splitbrain.errors import Definite, RequestError
 from splitbrain.systems.minitikv.kubernetes import objects, rollout
 from splitbrain.systems.minitikv.kubernetes.api import (
     Api,
+    ApiError,
     PlacementDriver,
-    Refusal,
     open_driver,
 )
 from splitbrain.systems.minitikv.kubernetes.objects import (
@@ -144,8 +144,8 @@ class Reconciliation:
             return self._halted_status(problem, ready=False, progressing=False)
         try:
             items = await list_objects(self._api, self._owner)
-        except Refusal as refusal:
-            problem = Condition(True, "Refused", str(refusal))
+        except ApiError as error:
+            problem = Condition(True, "Refused", str(error))
             return self._halted_status(problem, ready=None, progressing=None)
         if (conflict := items.name_conflict(self._owner)) is not None:
             return self._halted_status(conflict, ready=False, progressing=True)
@@ -161,8 +161,8 @@ class Reconciliation:
                     is_created = True  # a later step retries any Pod that is rejected now
                     await self._create_first_pods(spec, observation)
                 elif (step := rollout.next_step(spec, observation)) is not None:
-                    await self._carry_out(step, spec, observation, items, driver)
-            except (Refusal, Definite) as error:
+                    await self._execute(step, spec, observation, items, driver)
+            except (ApiError, Definite) as error:
                 problem = problem or Condition(True, "Refused", str(error))
         new_status = status_of(
             spec, observation, problem, self._old_status, self._generation, datetime.now(UTC)
@@ -244,7 +244,7 @@ class Reconciliation:
         pod = objects.pod(self._owner, spec, node, observation.last, self._image)
         await self._api.create(PODS, pod)
 
-    async def _carry_out(
+    async def _execute(
         self,
         step: Step,
         spec: ResourceSpec,
@@ -273,7 +273,7 @@ class Reconciliation:
             state = StoreState.OFFLINE if step.action == "drain-store" else StoreState.UP
             await driver.set_store(step.node, state)
         else:
-            raise Refusal(0, f"the operator does not support this step: {step}")
+            raise ApiError(0, f"the operator does not support this step: {step}")
         self.events.append(("Normal", camel(step.action), str(step)))
 
 

@@ -73,9 +73,9 @@ class RegionCounts(msgspec.Struct, frozen=True, kw_only=True):
     Attributes:
         under_replicated: regions with too few replicas that are on live stores and respond to their
             leader.
-        without_majority: regions that lack a majority of replicas on responsive stores.
+        without_majority: regions without a majority of replicas on responsive stores.
         incomplete: regions that are under-replicated, or have a lagging replica.
-        leaderless: regions that lack a majority, or whose leader is unknown to the placement
+        leaderless: regions without a majority, or whose leader is unknown to the placement
             driver. After its own leader changes, the placement driver must wait for heartbeats.
     """
 

@@ -17,7 +17,7 @@ import msgspec
 
 from splitbrain.cluster.connection import delete_versions
 from splitbrain.errors import Definite, SplitbrainError
-from splitbrain.systems.minitikv.kubernetes.api import Refusal, login, open_api
+from splitbrain.systems.minitikv.kubernetes.api import ApiError, login, open_api
 from splitbrain.systems.minitikv.kubernetes.look import (
     Reconciliation,
     list_objects,
@@ -37,7 +37,7 @@ from splitbrain.systems.minitikv.kubernetes.resource import (
 from splitbrain.systems.minitikv.reconcile.rules import Elasticity
 from splitbrain.systems.minitikv.reconcile.state import Wish
 
-LOOK_S = 2.0
+RECONCILE_INTERVAL_S = 2.0
 _COLLECT_S = 60.0
 _log = logging.getLogger(__name__)
 
@@ -47,8 +47,8 @@ def registry(image: str, domain: str, settings: kopf.OperatorSettings) -> kopf.O
     handlers = kopf.OperatorRegistry()
     kopf.on.login(registry=handlers)(login)
 
-    @kopf.timer(GROUP, VERSION, PLURAL, interval=LOOK_S, registry=handlers)
-    async def look(body: kopf.Body, patch: kopf.Patch, memo: kopf.Memo, **_: Any) -> None:
+    @kopf.timer(GROUP, VERSION, PLURAL, interval=RECONCILE_INTERVAL_S, registry=handlers)
+    async def reconcile(body: kopf.Body, patch: kopf.Patch, memo: kopf.Memo, **_: Any) -> None:
         owner = _owner(body, domain)
         if "elasticity" not in memo:
             memo.elasticity = Elasticity(_last_wish(body.get("status") or {}))
@@ -56,9 +56,9 @@ def registry(image: str, domain: str, settings: kopf.OperatorSettings) -> kopf.O
             async with open_api(owner, login(settings)) as api:
                 reconciliation = Reconciliation(api, owner, image, body, memo.elasticity)
                 status = await reconciliation.run()
-        except (aiohttp.ClientError, TimeoutError, Refusal) as error:
+        except (aiohttp.ClientError, TimeoutError, ApiError) as error:
             raise kopf.TemporaryError(
-                f"cannot reconcile {owner.name}: {error}", LOOK_S
+                f"cannot reconcile {owner.name}: {error}", RECONCILE_INTERVAL_S
             ) from error
         for kind, reason, message in reconciliation.events:
             _log.info("%s: %s", owner.name, message)
@@ -79,7 +79,7 @@ def registry(image: str, domain: str, settings: kopf.OperatorSettings) -> kopf.O
             async with open_api(owner, login(settings)) as api:
                 members = member_addresses((await list_objects(api, owner)).pods, spec)
             await delete_versions(tuple(members.values()), spec.keep_versions_s)
-        except (aiohttp.ClientError, OSError, Refusal, Definite, SplitbrainError) as error:
+        except (aiohttp.ClientError, OSError, ApiError, Definite, SplitbrainError) as error:
             _log.warning("%s: could not delete old versions, will retry: %s", owner.name, error)
 
     return handlers
@@ -121,7 +121,9 @@ async def operate(image: str, namespace: str) -> None:
     login(settings)
     settings.scanning.disabled = True  # scanning requires cluster-wide permissions
     settings.posting.reporting_component = NAME
-    settings.background.cancellation_polling = LOOK_S  # a deletion waits for the running timer
+    settings.background.cancellation_polling = (
+        RECONCILE_INTERVAL_S  # a deletion waits for the running timer
+    )
     settings.persistence.finalizer = f"{GROUP}/operator"
     await kopf.operator(
         registry=registry(image, domain, settings),

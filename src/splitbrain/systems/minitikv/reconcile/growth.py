@@ -71,7 +71,7 @@ _FIRST_CPU_USE = 0.4
 """The fraction of CPU capacity that is in use at the start, averaged over a day."""
 
 
-class Line(msgspec.Struct, frozen=True, kw_only=True):
+class ReportLine(msgspec.Struct, frozen=True, kw_only=True):
     """One step or warning.
 
     Attributes:
@@ -101,7 +101,7 @@ class Growth(msgspec.Struct, frozen=True, kw_only=True):
         status: the status of the cluster at the end. See ``plan.status``.
     """
 
-    lines: tuple[Line, ...]
+    lines: tuple[ReportLine, ...]
     steps: tuple[tuple[float, plan.Step], ...]
     stores: int
     stores_max: int
@@ -138,11 +138,11 @@ async def _simulate(
 ) -> Growth:
     stores = _Stores(spec, seed)
     first_bytes = stores.disk_size * spec.stores * _FIRST_DISK_USE / spec.replicas
-    lines: list[Line] = []
+    lines: list[ReportLine] = []
 
     def report(text: str) -> None:
         lines.append(
-            Line(
+            ReportLine(
                 time_s=stores.time_s,
                 text=text,
                 stores=len(stores.present),
@@ -352,7 +352,7 @@ class _Stores:
         needed_cpus = self._spec.cpus * _FIRST_CPU_USE * used[store_id] / first_used
         return min(1.0, daytime * needed_cpus / self._cpus[store_id])
 
-    async def carry_out(self, step: plan.Step) -> None:
+    async def execute(self, step: plan.Step) -> None:
         store_id = store_number(step.node)
         if step.action == "add-store":
             self._apply_change(PutStore(self._meta(store_id)))

@@ -30,7 +30,7 @@ class Platform(Protocol):
     async def observe(self) -> ClusterState:
         """Return the current state of the cluster."""
 
-    async def carry_out(self, step: Step) -> None:
+    async def execute(self, step: Step) -> None:
         """Start a step. Its effect appears in later observations.
 
         Raises:
@@ -86,7 +86,7 @@ class Reconciler:
         if step is None or self._has_just_failed(step):
             return None
         try:
-            await self._platform.carry_out(step)
+            await self._platform.execute(step)
         except (CannotError, OSError, ValueError) as error:
             attempt = (step.action, step.node)
             if attempt != self._failed_step:
@@ -133,14 +133,14 @@ _CHANGES: dict[str, dict[str, Any]] = {
 """How each action changes the state of its node."""
 
 
-def rehearse(spec: ClusterSpec, state: ClusterState, steps_max: int = 1000) -> list[Step]:
+def predict_steps(spec: ClusterSpec, state: ClusterState, steps_max: int = 1000) -> list[Step]:
     """Return the steps that would be taken if each one succeeds and nothing else happens.
 
     >>> from splitbrain.systems.minitikv.reconcile.spec import spec_of
     >>> from splitbrain.systems.minitikv.reconcile.state import Spare, StoreState
     >>> three = tuple(StoreState(name=f"n{number}") for number in (1, 2, 3))
     >>> state = ClusterState(stores=three, spares=(Spare(name="n4"),))
-    >>> [str(step) for step in rehearse(spec_of({"stores": 4}), state)]
+    >>> [str(step) for step in predict_steps(spec_of({"stores": 4}), state)]
     ['add store n4: the cluster has 3 of 4 stores']
     """
     steps: list[Step] = []

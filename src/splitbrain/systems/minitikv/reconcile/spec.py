@@ -317,19 +317,14 @@ def _duration_problems(spec: ClusterSpec) -> Iterator[tuple[TomlPath, str]]:
 def _site_problems(spec: ClusterSpec) -> Iterator[tuple[TomlPath, str]]:
     for site in spec.sites:
         if not SITE.fullmatch(site):
-            yield (
-                ("sites",),
-                f"invalid site name {site!r}: use letters and digits, with - . or _ only "
-                "between them",
-            )
+            allowed = "letters and digits, with - . or _ only between them"
+            yield ("sites",), f"invalid site name {site!r}: expected {allowed}"
     if len(set(spec.sites)) < len(spec.sites):
         yield ("sites",), "the list contains a duplicate name"
     if len(spec.sites) > spec.stores:
-        yield (
-            ("sites",),
-            f"{len(spec.sites)} sites require at least {len(spec.sites)} stores, but stores "
-            f"is {spec.stores}",
-        )
+        count = len(spec.sites)
+        problem = f"{count} sites require at least {count} stores, but stores is {spec.stores}"
+        yield ("sites",), problem
 
 
 def _check_keys(raw: Mapping[str, Any], spec_kind: type[ClusterSpec]) -> None:

@@ -137,7 +137,7 @@ class TestbedPlatform:
 
     # -- steps -----------------------------------------------------------------------------------
 
-    async def carry_out(self, step: Step) -> None:
+    async def execute(self, step: Step) -> None:
         node = self._testbed.node(step.node)
         if step.action == "add-store":
             await self._running.admin("add-store", {"node": step.node})

@@ -1,9 +1,9 @@
-"""``splitbrain up --spec cluster.toml``: keeps a cluster of local processes as its file declares it.
+"""``splitbrain up --spec cluster.toml``: keeps a local cluster in the state that a file declares.
 
-The file is read again when it changes.  If it is malformed, or the cluster cannot follow it, that is
-reported, and the cluster stays as it was.
+The file is reloaded when it changes. If the new version is malformed or cannot be applied, the
+problem is reported, and the cluster is left unchanged.
 
-    DIR/cluster.json   the stores that exist, and the settings that cannot change
+    DIR/cluster.json   the existing stores, and the settings that cannot change
     DIR/state.json     the last observed state of the cluster, for ``--dry-run``
 """
 
@@ -29,7 +29,7 @@ from splitbrain.env.nesting import decode_record
 from splitbrain.errors import Definite, HostError, MalformedFile, RequestError, Unsupported
 from splitbrain.history.text import read_text
 from splitbrain.systems.minitikv.reconcile.growth import simulate
-from splitbrain.systems.minitikv.reconcile.loop import Reconciler, rehearse
+from splitbrain.systems.minitikv.reconcile.loop import Reconciler, predict_steps
 from splitbrain.systems.minitikv.reconcile.plan import SETTLED, Step
 from splitbrain.systems.minitikv.reconcile.spec import (
     FIXED,
@@ -53,12 +53,12 @@ from splitbrain.systems.minitikv.up.cluster import Viewer
 
 _POLL_S = 0.5
 _REPORT_AFTER_S = 3.0
-"""A status that lasts this long is reported."""
+"""A status is reported once it has lasted this long."""
 _MEASURE_S = 10.0
 
 
 class Declared:
-    """Implements ``cluster.Form`` for the file at ``path``; ``mode`` is ``txn`` or ``raw``."""
+    """Implements ``cluster.Form`` for the file at ``path``. ``mode`` is ``txn`` or ``raw``."""
 
     def __init__(self, path: Path, mode: str) -> None:
         self.mode = mode
@@ -84,21 +84,24 @@ class Declared:
 
     @property
     def nodes(self) -> tuple[str, ...]:
-        """Members first, so that their ports stay when stores are added."""
+        """All nodes. The PD members come first, so that adding stores does not change their ports."""
         return (*self.members, *self.names)
 
     def check(self) -> None:
-        """Refuse settings that processes of this machine cannot have."""
+        """Reject settings that local processes do not support."""
         self._check(self.spec)
 
     def _check(self, spec: ClusterSpec) -> None:
         if spec.cpus:
             raise Unsupported(
-                f"{self._path}: cpus: the processor time of local processes is not limited; leave "
-                "it out"
+                f"{self._path}: cpus is not supported, because local processes have no CPU "
+                "limit. Remove it."
             )
         if spec.keep_versions and self.mode == "raw":
-            raise RequestError(f"{self._path}: keep_versions: raw keys have no older versions")
+            raise RequestError(
+                f"{self._path}: keep_versions does not apply with --mode raw, because raw "
+                "keys have no older versions"
+            )
 
     def plan(self, node: str) -> NodePlan:
         stores = self.names
@@ -110,19 +113,21 @@ class Declared:
     # -- the directory ---------------------------------------------------------------------------
 
     def claim(self, directory: Path) -> None:
-        """Continue the cluster in the directory, or record a new one there."""
+        """Resume the cluster that is recorded in the directory, or record a new one."""
         self._directory = directory
         record = read_record(directory)
         if record is None:
             if (directory / "data").exists():
                 raise RequestError(
-                    f"{directory} holds data of a cluster without --spec; choose another --dir"
+                    f"{directory} holds a cluster that was created without --spec. Choose "
+                    "another --dir."
                 )
             self._save()
             return
         if record.mode != self.mode:
             raise RequestError(
-                f"{directory} holds a cluster of --mode {record.mode}; start it so"
+                f"{directory} holds a cluster that was created with --mode {record.mode}. "
+                "Use the same mode, or choose another --dir."
             )
         record.check(self._path, self.spec)
         self._record = record
@@ -141,7 +146,7 @@ class Declared:
     async def maintain(
         self, testbed: Testbed, cluster: RunningMinitikv, viewer: Viewer, stop: asyncio.Event
     ) -> AsyncIterator[None]:
-        """Keep the cluster as the file declares it; an unexpected error ends ``up``."""
+        """Keep the cluster in the declared state. An unexpected error stops ``up``."""
         data_directories = {name: Path(testbed.node(name).data_dir) for name in self.names}
         removed = [
             name for name in self.names[: self._record.last] if name not in self._record.stores
@@ -194,7 +199,7 @@ class Declared:
             await asyncio.sleep(_POLL_S)
 
     def _reread_file(self, viewer: Viewer) -> None:
-        """Read the file again if it has changed."""
+        """Reload the file if it has changed."""
         text = _file_bytes(self._path)
         if text == self._file_bytes:
             return
@@ -204,7 +209,7 @@ class Declared:
             self._record.check(self._path, spec)
             self._check(spec)
         except (RequestError, Unsupported) as error:
-            viewer.stepped(f"{error}; the cluster stays as it was")
+            viewer.stepped(f"ignoring the changed file: {error}")
             return
         self.spec = spec
         viewer.stepped(f"{self._path} has changed")
@@ -218,11 +223,11 @@ class Declared:
             write_state(self._directory, state)
 
     async def _delete_old_versions(self, pds: Sequence[str]) -> None:
-        """Delete versions that are older than the file allows."""
+        """Periodically delete versions that are older than ``keep_versions``."""
         while True:
             await asyncio.sleep(min(60.0, self.spec.keep_versions_s / 2 or 60.0))
             if self.spec.keep_versions_s:
-                with contextlib.suppress(Definite, HostError):  # the next round does it
+                with contextlib.suppress(Definite, HostError):  # the next round will retry
                     await delete_versions(pds, self.spec.keep_versions_s)
 
 
@@ -248,14 +253,14 @@ class _DiskUsage:
 
 def _used_bytes(path: Path) -> int:
     total = 0
-    with contextlib.suppress(FileNotFoundError):  # a file was removed meanwhile
+    with contextlib.suppress(FileNotFoundError):  # a file was removed during the walk
         for directory, _, names in os.walk(path):
             total += sum((Path(directory) / name).stat().st_size for name in names)
     return total
 
 
 def _file_bytes(path: Path) -> bytes:
-    """The file's content; empty while it cannot be read, such as when an editor replaces it."""
+    """Return the file's contents, or b"" if it is unreadable, as while an editor replaces it."""
     try:
         return path.read_bytes()
     except OSError:
@@ -266,12 +271,12 @@ def _file_bytes(path: Path) -> bytes:
 
 
 class Record(msgspec.Struct, kw_only=True):
-    """``cluster.json``.
+    """The contents of ``cluster.json``.
 
     Attributes:
-        fixed: the settings that cannot change, see ``spec.FIXED``.
-        stores: names of the existing stores.
-        last: the highest number that a store has had.
+        fixed: the settings that cannot change. See ``spec.FIXED``.
+        stores: the names of the existing stores.
+        last: the highest number that a store has ever had.
     """
 
     mode: str
@@ -280,7 +285,7 @@ class Record(msgspec.Struct, kw_only=True):
     last: int
 
     def check(self, path: Path, spec: ClusterSpec) -> None:
-        """Refuse a specification that this cluster cannot follow; ``path`` is its file."""
+        """Reject a specification, read from ``path``, that changes a fixed setting."""
         stored_spec = msgspec.convert({"stores": 99, **self.fixed}, ClusterSpec)
         try:
             check_change(stored_spec, spec)
@@ -290,14 +295,14 @@ class Record(msgspec.Struct, kw_only=True):
 
 
 def read_record(directory: Path) -> Record | None:
-    """The record of the cluster in the directory; None: it holds none."""
+    """Return the record of the cluster in the directory, or None if there is none."""
     path = directory / "cluster.json"
     try:
         return decode_record(path.read_bytes(), Record)
     except FileNotFoundError:
         return None
     except (OSError, msgspec.MsgspecError) as error:
-        raise RequestError(f"{path}: {error}; choose another --dir") from error
+        raise RequestError(f"cannot read {path}: {error}. Choose another --dir.") from error
 
 
 def write_record(directory: Path, record: Record) -> None:
@@ -305,7 +310,7 @@ def write_record(directory: Path, record: Record) -> None:
 
 
 def read_state(directory: Path | None) -> ClusterState:
-    """The last observed state; an empty one if it cannot be read."""
+    """Return the last observed state, or an empty state if it cannot be read."""
     if directory is not None:
         with contextlib.suppress(OSError, msgspec.MsgspecError):
             data = (directory / "state.json").read_bytes()
@@ -318,7 +323,7 @@ def write_state(directory: Path, state: ClusterState) -> None:
 
 
 def _write(path: Path, value: msgspec.Struct) -> None:
-    """Replace the file atomically, so that no reader finds half of it."""
+    """Replace the file atomically, so that readers never see a partial write."""
     new_path = path.with_suffix(".new")
     new_path.write_bytes(msgspec.json.encode(value) + b"\n")
     new_path.replace(path)
@@ -328,10 +333,10 @@ def _write(path: Path, value: msgspec.Struct) -> None:
 
 
 def planned_steps(path: Path, directory: Path | None) -> list[Step]:
-    """The steps that ``up`` would take now, from the last observed state of the cluster there.
+    """Return the steps that ``up`` would take, based on the last observed state in the directory.
 
     Raises:
-        RequestError: the file is malformed, or not for the cluster in the directory.
+        RequestError: the file is malformed, or does not match the cluster in the directory.
     """
     spec = read_spec(path)
     record = None if directory is None else read_record(directory)
@@ -343,13 +348,14 @@ def planned_steps(path: Path, directory: Path | None) -> list[Step]:
         state = msgspec.structs.replace(state, stores=stores)
     last_number = record.last if record is not None else 0
     spare_stores = spares(spec, store_names(spec, last_number)[last_number:])
-    return rehearse(spec, msgspec.structs.replace(state, spares=spare_stores))
+    return predict_steps(spec, msgspec.structs.replace(state, spares=spare_stores))
 
 
 def week_of_growth(path: Path, growth: float, seed: int) -> Iterator[str]:
-    """The steps of a simulated week in which data grow evenly by that factor, and the final state.
+    """Simulate a week in which the data grows linearly by the factor ``growth``, and yield a report.
 
-    The last line is about the same cluster without rules.
+    The report lists the steps and the final state. Its last line describes the same cluster without
+    scaling rules.
 
     Raises:
         RequestError: the file is malformed.
@@ -366,16 +372,19 @@ def week_of_growth(path: Path, growth: float, seed: int) -> Iterator[str]:
             f"{line.disk:12.0%}  {line.text}"
         )
     if week.full_s is not None:
-        yield f"a disk is full at {_day_and_time(week.full_s)}: raise max_stores, or give larger disks"
-    yield f"after a week: {week.stores} stores, the fullest disk {week.disk:.0%} full"
+        yield (
+            f"a disk fills up at {_day_and_time(week.full_s)}: raise max_stores, or use "
+            "larger disks"
+        )
+    yield f"after a week: {week.stores} stores, and the fullest disk is {week.disk:.0%} full"
     fixed_spec = msgspec.structs.replace(spec, max_stores=0, rules=())
     full_s = simulate(fixed_spec, factor, seed=seed, until_full=True).full_s
-    outcome = f"would be full at {_day_and_time(full_s)}" if full_s else "would be enough, too"
+    outcome = f"would be full at {_day_and_time(full_s)}" if full_s else "would also be enough"
     yield f"without rules, {spec.stores} stores {outcome}"
 
 
 def _day_and_time(time_s: float) -> str:
-    """Day and time of day.
+    """Format a time as the day and the time of day.
 
     >>> _day_and_time(90_000)
     'd2 01:00'

@@ -1,1 +1,1 @@
-"""Workloads, and checks for any workload, that need minitikv or one of its front ends."""
+"""Workloads and additional checks that require minitikv or one of its front ends."""

@@ -1,11 +1,12 @@
-"""``edge``: devices write and read through proxies whose links to the cluster are mostly down.
+"""The ``edge`` workload: devices use proxies whose links to the cluster are usually down.
 
-Each device has a proxy (``cluster.edge``) in the harness, with its queue in memory.  Writes append to a
-list that a few devices share, which shows writes that take effect twice, too late, or not at all.
-Sometimes a proxy is killed: only its queue survives, and the outcome of a running transaction is
-unknown.  The same happens if a link goes down during a transaction.
+Each device has a proxy (``cluster.edge``) that runs in the harness and keeps its queue in memory.
+Writes append to a list that a few devices share, which reveals writes that take effect twice, late
+or never. Sometimes a proxy is killed. Only its queue survives, and the outcome of its current
+transaction is unknown. The outcome is also unknown if a link goes down during a transaction.
 
-At the end all links are up.  Once a proxy has delivered everything, the list is read from the cluster.
+At the end, all links come up. Once a proxy has delivered all its writes, the list is read from the
+cluster.
 """
 
 from __future__ import annotations
@@ -49,17 +50,17 @@ class EdgeWorkloadOptions(TxnWorkloadOptions, TxnWindow, ReadShare):
     read_share = 0.4
     link_share: float = option(
         0.3,
-        "Share of the time for which a device's link is up, in the edge workload.",
+        "Fraction of the time that a device's link is up, in the edge workload.",
         between=(0.01, 1.0),
     )
     link_period_s: float = option(
         5.0,
-        "Seconds between the times at which a device's link comes up, in the edge workload.",
+        "Length of one up-and-down cycle of a device's link in seconds, in the edge workload.",
         between=(0.01, MOST),
     )
     max_age_s: float = option(
         10.0,
-        "Seconds after which an edge proxy no longer serves a read from its cache.",
+        "Maximum age in seconds of a cached value that an edge proxy may return.",
         between=(0.01, MOST),
     )
     gather_s: float = option(
@@ -67,7 +68,7 @@ class EdgeWorkloadOptions(TxnWorkloadOptions, TxnWindow, ReadShare):
     )
     restart_share: float = option(
         0.02,
-        "Share of operations that kill and restart a proxy, in the edge workload.",
+        "Fraction of operations that kill and restart a proxy, in the edge workload.",
         between=(0.0, 1.0),
     )
 
@@ -82,7 +83,7 @@ Deliver = Callable[[Keys, Batch], Awaitable[Answer]]
 
 
 class _LoopPacer:
-    """The time of the event loop, which is virtual in simulation."""
+    """A pacer that uses the event loop's clock, which is virtual in simulation."""
 
     def monotonic_ns(self) -> int:
         return round(asyncio.get_running_loop().time() * 1e9)
@@ -92,7 +93,7 @@ class _LoopPacer:
 
 
 class _Keys:
-    """Stores a proxy's bytes as text, in a transaction of any system."""
+    """Adapts a transaction of any system to a proxy, by storing the proxy's bytes as text."""
 
     def __init__(self, txn: Txn, *, locking: bool) -> None:
         self._txn = txn
@@ -119,7 +120,7 @@ class _Device:
         self._queue = Queue(":memory:")
         self._names = (f"{number}-{name}" for name in count(1))
         self._session: Transactions | None = None
-        self._restart_lock = asyncio.Lock()  # a queue must have one proxy at a time
+        self._restart_lock = asyncio.Lock()  # only one proxy may use the queue at a time
         self._start()
 
     def _start(self) -> None:
@@ -138,7 +139,7 @@ class _Device:
         self._task = start_task(self.proxy.run())
 
     async def stop(self, *, restart: bool = False) -> None:
-        """End the proxy; only the queue remains."""
+        """Stop the proxy, keeping only its queue."""
         async with self._restart_lock:
             await end_tasks([self._task])
             await self._disconnect()
@@ -172,7 +173,7 @@ class _Device:
 
 
 class _Fleet:
-    """The devices of one test; their proxies are stopped while no client is open."""
+    """The devices of one test. Their proxies are stopped while no client is open."""
 
     def __init__(
         self, opener: OpenTransactions, options: EdgeWorkloadOptions, deliver: Deliver
@@ -193,11 +194,11 @@ class _Fleet:
         return self._devices[number]
 
     def link_remaining_s(self, number: int) -> float | None:
-        """How long the device's link stays up; 0 if it is down, None if it stays up for ever."""
+        """Return how long the device's link stays up: 0 if it is down, or None if it stays forever."""
         share, period_s = self.options.link_share, self.options.link_period_s
         if self.always_linked or share == 1:
             return None
-        # Links come up one after the other, evenly over the period.
+        # Stagger the links evenly over the period.
         phase = (asyncio.get_running_loop().time() / period_s + number * 0.618034) % 1
         return float(max(0.0, share - phase) * period_s)
 
@@ -215,9 +216,10 @@ class _Fleet:
 
 
 class EdgeClient(SessionClient):
-    """``write``, ``read`` and ``restart``, each by the proxy of the device that is its key.
+    """Runs ``write``, ``read`` and ``restart`` on the proxy of the device named by the key.
 
-    A final ``read`` waits until that proxy has delivered everything, and then reads from the cluster.
+    A final ``read`` waits until the proxy has delivered all its writes, and then reads from the
+    cluster.
     """
 
     def __init__(self, opener: OpenTransactions, fleet: _Fleet) -> None:
@@ -245,7 +247,7 @@ class EdgeClient(SessionClient):
             await device.stop(restart=True)
             return msgspec.structs.replace(op, type="ok")
         if op.f != "read":
-            raise HarnessError(f"a device has no operation {op.f!r}")
+            raise HarnessError(f"the edge workload has no operation {op.f!r}")
         if op.ext == FINAL:
             self._fleet.always_linked = True
             text = await self._read_delivered(device.proxy, name)
@@ -254,13 +256,13 @@ class EdgeClient(SessionClient):
             async with asyncio.timeout(_READ_TIMEOUT_S):
                 reading = await device.proxy.read(name)
         except TimeoutError as error:
-            raise Definite("no-link", "no answer yet") from error
+            raise Definite("no-link", "the read timed out") from error
         elements = _elements((reading.value or b"").decode(), name)
         age_ms = -(-reading.age_ns // 1_000_000)
         return msgspec.structs.replace(op, type="ok", value=elements, ext={AGE: age_ms})
 
     async def _read_delivered(self, proxy: EdgeProxy, name: str) -> str:
-        """The list in the cluster, once the proxy has delivered everything."""
+        """Wait until the proxy has delivered all its writes, then read the list from the cluster."""
         try:
             async with asyncio.timeout(_DELIVERY_TIMEOUT_S):
                 await proxy.wait_delivered(proxy.status().last)
@@ -280,7 +282,7 @@ def _elements(text: str, name: str) -> list[int]:
 
 
 def edge(spec: TestSpec, deliver: Deliver = deliver) -> Workload:
-    """Txn: devices behind proxies whose links come and go; each write once, in order, none lost."""
+    """Txn: writes through proxies with intermittent links must apply once and in order."""
     options, guarantee = EdgeWorkloadOptions.of(spec), Guarantee.of(spec)
     guarantee.reject_lost_updates("edge")
 

@@ -1,14 +1,15 @@
-"""``--check replicas``: at the end of any workload, compares the data of all replicas.
+"""``--check replicas``: compares the data of all replicas at the end of any workload.
 
-With ``--option compare-every-s=S`` also during the test, because a difference may disappear: its key is
-written again, or a snapshot replaces the replica.
+``--option compare-every-s=S`` also compares them during the test. This catches differences that
+later disappear, because the key is overwritten or a snapshot replaces the replica.
 
-With ``--option require-recovery=true`` every region must have recovered by then: clients may be served
-although a replica never catches up, or a change of members is never completed.  The comparison is
-repeated until all regions have, or the final phase is over.
+``--option require-recovery=true`` requires every region to have recovered at the end. This catches
+a replica that never catches up, or a membership change that never completes, even though clients
+are served. The comparison is repeated until all regions have recovered or the final phase ends.
 
-The system's sessions must have a method ``replicas()``, which returns what ``ReplicaChecker`` reads.
-With ``require-recovery`` it is called with True, waits for recovery, and reports what is unfinished.
+The system's sessions must have a method ``replicas()``, which returns the input of
+``ReplicaChecker``. With ``require-recovery``, it is called with True. It then waits for recovery,
+and reports what is unfinished.
 """
 
 from __future__ import annotations
@@ -30,13 +31,13 @@ from splitbrain.systems.minitikv.checkers.replicas import ReplicaChecker, is_com
 
 
 class ComparableSession(Protocol):
-    """A session that can compare replicas, besides its vocabulary."""
+    """A session that can compare replicas, in addition to the methods of its vocabulary."""
 
     async def replicas(self, recovery: bool = False) -> list[dict[str, Any]]:
-        """Compare the replicas of each region; ``recovery``: after it has recovered."""
+        """Compare the replicas of each region. With ``recovery``, first wait for it to recover."""
 
     async def close(self) -> None:
-        """End the session."""
+        """Close the session."""
 
 
 OpenComparable = Callable[[str], Awaitable[ComparableSession]]
@@ -45,13 +46,13 @@ OpenComparable = Callable[[str], Awaitable[ComparableSession]]
 def with_replicas(
     workload: Workload, every_s: float = 0.0, *, recovery: bool = False
 ) -> Workload:
-    """The workload, with an operation ``replicas`` at the end and its checker.
+    """Extend a workload with a final ``replicas`` operation, and with the checker for it.
 
     The workload's own checkers do not see that operation.
 
     Args:
-        every_s: seconds between two such operations during the test; 0: none.
-        recovery: the last comparison waits until the regions have recovered.
+        every_s: the interval between comparisons during the test (0: none).
+        recovery: make the final comparison wait until the regions have recovered.
     """
     generator = workload.generator
     if every_s:
@@ -83,12 +84,13 @@ def _compare(ctx: Context, process: int, *, recovery: bool = False) -> Op:
 
 
 class WithComparisons(msgspec.Struct, frozen=True, kw_only=True):
-    """The workload's operations, and periodically one that compares replicas.
+    """A generator that interleaves periodic replica comparisons with the workload's operations.
 
-    A comparison waits until all replicas have caught up, which may take until a fault is healed.
+    A comparison waits until all replicas have caught up, which may not happen until a fault is
+    healed.
 
     Attributes:
-        due_ns: when the next comparison begins.
+        due_ns: when the next comparison starts.
         is_comparing: a comparison is in flight.
     """
 
@@ -111,7 +113,7 @@ class WithComparisons(msgspec.Struct, frozen=True, kw_only=True):
         return offer
 
     def update(self, test: Mapping[str, Any], ctx: Context, event: Op) -> Generator:
-        """The workload's generator does not see comparisons."""
+        """Pass every event except comparisons to the workload's generator."""
         if event.f != REPLICAS:
             generator = self.workload_generator.update(test, ctx, event)
             if generator is self.workload_generator:
@@ -124,12 +126,12 @@ class WithComparisons(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class FinalComparison(msgspec.Struct, frozen=True, kw_only=True):
-    """The workload's own final generator, and then the comparison, repeated while replicas are skipped.
+    """Runs the workload's final generator, then compares replicas, retrying while any are skipped.
 
     Attributes:
-        first: None once it is exhausted.
-        recovery: repeat until all regions have recovered.
-        tries: otherwise, how many comparisons may still be made.
+        first: the workload's final generator, or None once it is exhausted.
+        recovery: retry until all regions have recovered.
+        tries: without ``recovery``, the number of attempts that remain.
         is_comparing: a comparison is in flight.
     """
 
@@ -139,7 +141,7 @@ class FinalComparison(msgspec.Struct, frozen=True, kw_only=True):
     is_comparing: bool = False
 
     def op(self, test: Mapping[str, Any], ctx: Context) -> Offer:
-        """Wait until all workers are free, because operations in flight may still change replicas."""
+        """Wait until all workers are free, because operations in flight may change replicas."""
         if self.first is not None:
             offer = self.first.op(test, ctx)
             if isinstance(offer, Emit):
@@ -156,9 +158,9 @@ class FinalComparison(msgspec.Struct, frozen=True, kw_only=True):
         return Emit(compare, started)
 
     def update(self, test: Mapping[str, Any], ctx: Context, event: Op) -> Generator:
-        """Stop once all replicas were compared."""
+        """Stop once all replicas have been compared."""
         if event.f == REPLICAS and not self.is_comparing:
-            return self  # a comparison during the test
+            return self  # a periodic comparison from the main phase
         if event.f == REPLICAS and event.type != "invoke":
             succeeded = event.type == "ok" and is_complete(event.value)
             return msgspec.structs.replace(
@@ -170,10 +172,10 @@ class FinalComparison(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class _Client:
-    """The workload's client, which can also compare replicas.
+    """Wraps the workload's client, and adds the ``replicas`` operation.
 
     Attributes:
-        inner: the workload's client, whose name is reported if it breaks its contract.
+        inner: the workload's client, whose name is reported if it violates its contract.
     """
 
     def __init__(self, inner: Client, open_session: OpenComparable, node: str = "") -> None:
@@ -188,7 +190,7 @@ class _Client:
         await self.inner.setup()
 
     async def invoke(self, op: Op) -> Op:
-        """Compare the replicas by a separate session; the workload's client does all else."""
+        """Compare replicas in a separate session, and delegate every other operation."""
         if op.f != REPLICAS:
             return await self.inner.invoke(op)
         session = await self._open_session(self._node)
