@@ -56,11 +56,11 @@ class NodeCrashChecker:
         ends = [op for op in history if op.process == NEMESIS and op.f == NODE_CRASH]
         bands = [band for band in fault_bands(history) if band.fault in _EXCUSING_FAULTS]
         crashes = [op for op in ends if not any(_excuses(band, op) for band in bands)]
-        foreseen_counts = _by_node([op for op in ends if op not in crashes])
-        stats = {"foreseen": foreseen_counts} if foreseen_counts else {}
+        expected_counts = _by_node([op for op in ends if op not in crashes])
+        stats = {"foreseen": expected_counts} if expected_counts else {}
         summary = "no node crashed unexpectedly"
-        if foreseen_counts:
-            counts = ", ".join(f"{node} {count}" for node, count in foreseen_counts.items())
+        if expected_counts:
+            counts = ", ".join(f"{node} {count}" for node, count in expected_counts.items())
             summary += f"; exits caused by failing disks: {counts}"
         if not crashes:
             return Result(verdict=VALID, summary=summary, stats=stats)

@@ -317,12 +317,7 @@ class SetFullChecker:
             anomaly_count += stats["stale_count"]
         anomalies = tuple(chain(*parts))
         verdict, reason = VALID, None
-        summary = (
-            f"{counted(stats['attempt_count'], 'element')}: {stats['stable_count']:,} kept "
-            f"({stats['stale_count']:,} temporarily missing), {stats['lost_count']:,} lost, "
-            f"{stats['never_read_count']:,} never read, {stats['duplicated_count']:,} "
-            f"duplicated, {stats['phantom_count']:,} unexpected"
-        )
+        summary = _counts_text(stats)
         if anomaly_count:
             verdict, summary = INVALID, f"{anomalies[0].explanation}; {summary}"
         elif undecided:
@@ -469,6 +464,20 @@ def _classify_phantom(extra: Extra) -> tuple[str, Step | None]:
     more = "" if len(extra.attempts) == 1 else ", as did every other attempt before the read"
     text = f"{process} tried to add {element}, but the add failed{error}{more}"
     return "failed-write-visible", step(end or invoke, text)
+
+
+def _counts_text(stats: Mapping[str, Any]) -> str:
+    """Summarize the outcomes that occurred, such as ``20 elements: 19 kept, 1 never read``."""
+    text = f"{counted(stats['attempt_count'], 'element')}: {stats['stable_count']:,} kept"
+    if stats["stale_count"]:
+        text += f" ({stats['stale_count']:,} temporarily missing)"
+    others = {
+        "lost": stats["lost_count"],
+        "never read": stats["never_read_count"],
+        "duplicated": stats["duplicated_count"],
+        "unexpected": stats["phantom_count"],
+    }
+    return text + "".join(f", {count:,} {name}" for name, count in others.items() if count)
 
 
 def _stats(sets: Sequence[_Outcomes]) -> dict[str, Any]:

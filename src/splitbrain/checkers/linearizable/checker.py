@@ -281,7 +281,7 @@ def _why_unknown(keys: _Keys, requested_order: str | None) -> tuple[str, str] | 
         )
     if requested_order is not None and keys.is_observed and not keys.versions_used:
         raise RequestError(
-            f"--order {requested_order} has no effect: no successful update has that field, "
+            f"--order {requested_order} has no effect: no successful write has that field, "
             "and in other responses it may be part of the result. Remove --order, or set "
             "ordered_by in a custom model"
         )
@@ -445,7 +445,7 @@ class _Keys:
         return calls_of(self.parts[key], self.model) if calls is None else calls
 
     def witnesses(self, budget: Budget) -> list[dict[str, Any]]:
-        """An order of each key, if all are linearizable; without those that take too long to find."""
+        """Return an order for each key of a valid history, unless it takes too long to find."""
         from splitbrain.checkers.linearizable.witness import witness  # rarely needed
 
         witnesses = []

@@ -154,7 +154,8 @@ def call_text(call: Call, model: Model) -> str:
     """Describe a call as a clause in the past tense, such as ``process 3 wrote 5``."""
     process, action = f"process {call.invoke.process}", call.action
     if call.crashed:
-        return f"{process} invoked {model.describe(action)} (outcome unknown)"
+        status = "outcome unknown" if call.last.type == "info" else "not yet completed"
+        return f"{process} started {model.describe(action)} ({status})"
     if model.family != "register":
         return f"{process} completed {model.describe(action)}"
     value = show(action[1])
@@ -341,12 +342,13 @@ def _find_applied_twice(observer: Call, key: _Key) -> Diagnosis | None:
         f"{when(observer.last)}, {call_text(observer, model)}"
     )
     steps = (
-        call_step(origin, model),
+        step(
+            origin.invoke,
+            f"process {origin.invoke.process} started the only write of {show(value)}",
+        ),
         call_step(first_read, model),
         _acknowledged_step(last_write, model),
-        call_step(
-            observer, model, f", so the only write of {show(value)} took effect a second time"
-        ),
+        call_step(observer, model, f", so the write of {show(value)} took effect twice"),
     )
     return Diagnosis(
         "write-applied-twice", text, (origin, first_read, last_write, observer), steps

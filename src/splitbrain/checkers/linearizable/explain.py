@@ -1,4 +1,6 @@
-"""Turns a violation into an Anomaly: few calls, a kind, a sentence, and data for a picture.
+"""Turn a violation into an ``Anomaly`` with a kind, an explanation, evidence and diagram data.
+
+The diagram data (``Anomaly.picture``) looks like this:
 
     {"ops": [{"op": 2078, "process": 3, "what": "read 1017", "begin": 2078, "end": 2079,
               "begin_ns": 31, "end_ns": 34, "outcome": "ok"}],
@@ -6,24 +8,26 @@
      "op": 2079, "scope": "whole", "calls": 168, "left_out": 2,
      "states": [{"state": "1041", "order": [2008, 2038], "earlier": 166, "open": [],
                  "next": [{"op": 2078, "what": "read 1017",
-                           "why": "read 1017 needs the value 1017; here it is 1041"}]}],
+                           "why": "read 1017 needs the value 1017, but it is 1041"}]}],
      "more_states": 0,
      "order": [[2008, "1031"], [2038, "1041"]],
-     "why": ["read 1017 needs the value 1017; here it is 1041"]}
+     "why": ["read 1017 needs the value 1017, but it is 1041"]}
 
-``ops`` are the few calls that are shown, and ``hidden`` counts the other calls of the shrunk history.
-The rest describes the possible states of the object just before the call that has no linearization
-point: ``op`` is the end of that call, and every other number is the index of an invocation.
-``scope`` is ``whole`` if the states follow from all calls of the object, or ``few`` if they follow
-from the shown calls alone.  ``left_out`` counts earlier observations that have no linearization point
-either and were skipped, so that the search reaches the call that the explanation names.
+``ops`` are the few calls that are shown, and ``hidden`` counts the other calls of the shrunk
+history.  The remaining fields describe the possible states of the object just before the failing
+call, which is the call that has no linearization point.  ``op`` is the completion of that call, and
+all other event numbers are invocations.  ``scope`` is ``whole`` if the states follow from all calls
+on the object, and ``few`` if they follow from the shown calls alone.  ``left_out`` counts earlier
+observations that also have no linearization point.  They were skipped so that the search reaches
+the call that the explanation names.
 
-Each state has the end of one ``order`` of calls that leads to it; ``earlier`` counts the calls before
-that, and ``open`` lists those whose completion was not yet known.  ``next`` has, for each call that
-might come next, ``why`` it cannot, or the state that it ``leads`` to.  The picture's ``order`` is
-that of the first state, with the state after each call.
+For each state, ``order`` holds the last calls of one order that leads to it, and ``earlier`` counts
+the calls before those.  ``open`` lists the calls in that order that had not yet completed.  For
+each call that might come next, ``next`` gives either the reason ``why`` it cannot, or the state
+that it ``leads`` to.  The top-level ``order`` is that of the first state, with the state after each
+call.
 
-If no states could be computed, ``states`` is empty and ``unstated`` says why.
+If no states could be computed, ``states`` is empty and ``unstated`` gives the reason.
 """
 
 from __future__ import annotations
@@ -62,9 +66,9 @@ CONTEXT_STEPS_MAX: Final = 5
 NAMED_STATES_MAX: Final = 3
 
 NO_STATES_REASONS: Final[Mapping[str | None, str]] = {
-    "time": "the states could not be found within the time left for explaining",
-    "size": "too many orders are possible to list the states that they leave",
-    None: "no single call is at fault where the states could be listed",
+    "time": "the checker ran out of time before it could compute the possible states",
+    "size": "there are too many possible orders to list the resulting states",
+    None: "the violation could not be traced to a single operation",
 }
 
 
@@ -79,10 +83,10 @@ def explain(
     *,
     pictured: bool = True,
 ) -> Anomaly:
-    """Explain why the calls of ``key`` are not linearizable, as ``outcome`` says.
+    """Explain why the calls of ``key`` are not linearizable, given the engine's ``outcome``.
 
-    Takes at most SECONDS, and no more than the budget has left.  The data for a picture take longest;
-    without ``pictured`` they are left out.  ``others`` is ignored.
+    This takes at most SECONDS, and stays within the budget.  The diagram data takes longest to
+    compute, and is omitted unless ``pictured`` is true.  ``others`` is ignored.
     """
     budget = budget.part(SECONDS)
     if outcome.reason is None:
@@ -92,7 +96,7 @@ def explain(
         calls = few = renumbered(calls[number] for number in outcome.blamed)
         named = few[-OPS_MAX:]
         kind, explanation, steps = "not-linearizable", outcome.reason, ()
-    # The calls that the sentence names, then those nearest to the end.
+    # Show the calls that the explanation names, then those closest to the end.
     by_index = {call.begin: call for call in named}
     for call in sorted(few, key=lambda call: -call.begin):
         if len(by_index) < OPS_MAX:
@@ -130,7 +134,9 @@ def _generic_steps(
     failed = failed or max(completed, key=lambda call: call.end)
     others = [call for call in calls if call is not failed and call.begin < failed.end]
     lines = sorted((call_step(call, model) for call in others), key=lambda line: line.op)
-    conclusion = f"no order of the operations allows {model.describe(failed.action)}"
+    conclusion = (
+        f"{model.describe(failed.action)} is impossible in every order of the operations"
+    )
     states = picture.get("states", ())
     is_exact = picture.get("scope") == "whole" and not picture.get("left_out")
     can_change = any(
@@ -145,9 +151,10 @@ def _generic_steps(
 
 
 def _shrunk_calls(calls: Calls, model: Model, outcome: Outcome, budget: Budget) -> Calls:
-    """A small subset of the calls that is not linearizable by itself, as far as the time allows.
+    """Return a subset of the calls that is not linearizable by itself, as small as time allows.
 
-    A contradiction comes first: it is the same whichever engine found the violation.
+    A direct contradiction is preferred, because it is the same whichever engine found the
+    violation.
     """
     if model.family != "register":
         failed = outcome.failed_at
@@ -163,7 +170,7 @@ def _shrunk_calls(calls: Calls, model: Model, outcome: Outcome, budget: Budget) 
 
 
 def unexplained(key: Any, calls: Calls, outcome: Outcome) -> Anomaly:
-    """The violation without an explanation, if no time is left for one."""
+    """Report a violation without its cause, when there is no time left to find it."""
     failed = () if outcome.failed_at is None else (outcome.failed_at,)
     text = "no order of the operations explains their results"
     return Anomaly(
@@ -196,13 +203,13 @@ def call_picture(call: Call, model: Model) -> dict[str, Any]:
 def states_picture(
     calls: Calls, few: Calls, shown: Calls, model: Model, budget: Budget
 ) -> dict[str, Any]:
-    """The possible states of the object before the failing call.
+    """Return the diagram data for the possible states of the object before the failing call.
 
     Args:
-        calls: of the object, numbered in order; or the few.
-        few: the calls to which they were shrunk, with numbers of their own.
-        shown: the calls that a reader sees; the failing call must be one of them.
-        budget: at most STATES_SECONDS of it are used.
+        calls: all calls on the object, numbered in order, or the same sequence as ``few``.
+        few: the shrunk calls, which are renumbered.
+        shown: the calls that the diagram shows.  They must include the failing call.
+        budget: the budget, of which at most STATES_SECONDS are used.
     """
     budget = budget.part(STATES_SECONDS)
     shown_begins = {call.begin for call in shown}
@@ -285,25 +292,31 @@ CALLS_MIN = 3
 def shrink(
     calls: Calls, model: Model, budget: Budget, failed: int | None = None
 ) -> tuple[Calls, Outcome]:
-    """A few calls that show a violation of the register family, and the engine's outcome for them.
+    """Shrink a violation of a register model to a few calls, and return them with their outcome.
 
-    The calls get new numbers; ``invoke.index`` still identifies the event.  If the budget ends, the
-    result so far is returned; it is not linearizable either.  ``failed`` is the number of the first
-    call without a linearization point, if an engine has named it; a search finds it otherwise.
+    The calls are renumbered, but ``invoke.index`` still identifies each event.  If the budget runs
+    out, the calls reached so far are returned, and they are not linearizable either.  ``failed`` is
+    the number of the first call without a linearization point, if an engine has identified it.
+    Otherwise a search finds it.
 
-    Dropping an arbitrary call may *create* a violation: without its write, a read returns garbage.  So
-    every step here turns a linearizable history into a linearizable one.  Hence, if the result is not
-    linearizable, the whole history was not.
+    Dropping an arbitrary call can *create* a violation: without its write, a read returns garbage.
+    Every step below therefore turns a linearizable history into a linearizable one.  It follows
+    that if the result is not linearizable, neither was the whole history.
 
-    - Cut after the first completion without a linearization point: calls that are open then count as
-      crashed.
-    - Start at a write: calls that ended before a completed blind write began come before it in every
-      order, and the write replaces what they left.  (Only if no other completed read or cas that is
-      kept can precede the write.)
-    - Drop observations (reads, "not v"): they change no state.
-    - Drop a value with all calls that write or read it, and with each value that a cas makes of it:
-      the register keeps its previous value a little longer, and no remaining call notices.  (Not if a
-      "not v" or an append remains, which might.)
+    - Cut after the first completion without a linearization point.  Calls that are still open at
+      that
+      point count as crashed.
+    - Start at a write.  Calls that ended before a completed blind write began precede it in every
+      order,
+      and the write replaces whatever they left.  This applies only if no remaining completed read
+          or cas
+      can precede the write.
+    - Drop observations (reads and "not v"), which do not change the state.
+    - Drop a value, along with all calls that write or read it and every value that a cas derives
+      from it.
+      The register then keeps its previous value a little longer, which no remaining call can
+          observe.
+      This does not apply while a "not v" or an append remains, because those could observe it.
     - Drop crashed calls that no linearization needs.
     """
     shrinker = _Shrinker(calls, model, budget, failed)
@@ -324,7 +337,7 @@ def shrink(
 
 
 def cut(calls: Calls, outcome: Outcome) -> list[Call]:
-    """The calls up to the first completion without a linearization point, if that is known."""
+    """Return the calls up to the first completion without a linearization point, if it is known."""
     if outcome.failed_at is None:
         return list(calls)
     last = calls[outcome.failed_at].end
@@ -349,7 +362,7 @@ class _Shrinker:
             self.outcome = Outcome(verdict=INVALID, engine="jit", failed_at=failed)
 
     def try_fewer(self, remaining: Iterable[Call]) -> bool:
-        """Keep only these calls, if they are fewer and not linearizable either."""
+        """Keep only these calls if there are fewer of them and they are still not linearizable."""
         fewer = renumbered(remaining)
         if self.budget.exceeded() or len(fewer) >= len(self.calls):
             return False
@@ -359,7 +372,7 @@ class _Shrinker:
         return outcome.verdict == INVALID
 
     def drop_later(self) -> None:
-        """Cut after the first call without a linearization point, which needs no new search."""
+        """Cut after the first call without a linearization point.  This needs no new search."""
         if self.outcome.failed_at is not None:
             end = self.calls[self.outcome.failed_at].end
             self.calls = renumbered(cut(self.calls, self.outcome))
@@ -367,7 +380,7 @@ class _Shrinker:
             self.outcome = msgspec.structs.replace(self.outcome, failed_at=failed)
 
     def begin_at_write(self) -> None:
-        """Try to start at a completed blind write, the latest first."""
+        """Try to start at a completed blind write, trying the latest one first."""
         for write in reversed(self.calls):
             if write.action[0] != "write" or write.crashed:
                 continue
@@ -383,7 +396,7 @@ class _Shrinker:
         if any(call.action[0] in ("not", "append") for call in self.calls):
             return
         if len(self.calls) <= CALLS_MIN:
-            return  # with fewer calls a reader would not see which write replaced the value
+            return  # fewer calls would not show which write replaced the value
         for value in dict.fromkeys(call.action[-1] for call in self.calls):
             cas_pairs = [call.action[1:] for call in self.calls if call.action[0] == "cas"]
             dropped_values = reachable_values({value}, cas_pairs)
@@ -392,7 +405,7 @@ class _Shrinker:
             )
 
     def drop_observations(self) -> None:
-        """Drop chunks of observations, half as large each time (Zeller's ddmin)."""
+        """Drop chunks of observations, halving the chunk size in each pass (Zeller's ddmin)."""
         observations = [call.begin for call in self.calls if call.action[0] in OBSERVING]
         size = len(observations)
         while size >= 1:

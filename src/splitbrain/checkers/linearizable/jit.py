@@ -1,44 +1,49 @@
 """Just-in-time linearization: a search for the register family that keeps the best configurations.
 
-A *configuration* is a possible situation at one event: the register's state, the open calls that must
-still take effect (``pending``), those that were applied and cannot take effect again (``applied``),
-and how many crashed calls were used (``crashes``).  The search goes through the ends of the calls in
-order.  When a call ends, it must have taken effect; each configuration in which it is still pending is
-extended by other open calls, no more than necessary, until it has (Lowe 2017).
+A *configuration* is a possible situation at one event.  It consists of the register's state, the
+open calls that must still take effect (``pending``), those that have been applied and cannot take
+effect again (``applied``), and the number of crashed calls used (``crashes``).  The search
+processes the ends of the calls in order.  A call must have taken effect by its end, so each
+configuration in which it is still pending is extended by as few other open calls as necessary until
+it has (Lowe 2017).
 
-These rules keep the configurations few.  Each has an exchange argument and is tested against the
-reference:
+The following rules keep the number of configurations small.  Each is justified by an exchange
+argument and tested against the reference engine.
 
-- **Eager reads.**  An open read (or "not v") that fits the state takes effect at once, which never
-  excludes an order.
+- **Eager reads.**  An open read (or "not v") that matches the state takes effect immediately.  This
+  never rules out an order.
 - **Free writes.**  When a write takes effect, every other open write or append *may* have taken
-  effect just before, invisibly: it is no longer pending, but not applied either.  When it ends, it
-  counts as done, or takes effect then.  So k concurrent writes do not need 2^k configurations.  An open
-  write of the current value is free, too.  An append makes nothing free, as the text before it stays
-  visible.
-- **Wanted values.**  A write or crashed cas other than the ending call is tried only if another call
+  effect just before it, invisibly.  Such a call is neither pending nor applied.  When it ends, it
+  either counts as done or takes effect then.  As a result, k concurrent writes do not need 2^k
+  configurations.  An open write of the current value is also free.  An append makes nothing free,
+  because the text before it stays visible.
+- **Wanted values.**  A write or crashed cas other than the ending call is tried only if another
+  call
   could observe its value next: an open read or cas, a crashed cas that leads to one, or a "not".
 - **Prefixes.**  An order of appends that no later read extends is dropped, or all such orders are
   merged into one state (``Prefixes``).
-- **Earliest end first.**  Of open calls with the same action the one that ends first takes effect
-  first; unless it is a write, both the first free one and the first pending one are tried, as either
-  may be the better choice.
-- **Dominance.**  A configuration is dropped if another one with the same state has no other pending or
-  applied calls, and used no more crashed calls of any action.  A crashed call whose value no call ever
-  observes is left out.
+- **Earliest end first.**  Among open calls with the same action, the one that ends first takes
+  effect
+  first.  Unless the action is a write, both the first free call and the first pending call are
+      tried,
+  because either may be the better choice.
+- **Dominance.**  A configuration is dropped if another one with the same state has no additional
+  pending or applied calls, and has used no more crashed calls of any action.  A crashed call whose
+  value is never observed is ignored.
 
-Hard histories have more configurations than can be kept.  Then the search is *pruned* to the best ones
-(a beam search): those that used few crashed calls, which are never replenished, and have few pending
-and applied ones.  *Doomed* ones are dropped: a read or cas is pending whose value nothing can restore.
+Hard histories have more configurations than can be kept.  The search is then *pruned* to the best
+ones (a beam search).  These are the configurations that have few pending and applied calls and have
+used few crashed calls, which are never replenished.  *Doomed* configurations are dropped: they have
+a pending read or cas whose value no call can restore.
 
-If no configuration remains after that, the search goes back some steps and keeps more of them there; if
-that is not enough, it goes back further and keeps even more.  In between it tries to prove that there
-is no linearization: it goes back some steps and starts there with every state, with no call pending,
-applied or used.  These configurations dominate all that are possible there.  So if none remains in the
-end, and nothing was pruned, there is no linearization.
+If a pruned search runs out of configurations, it goes back some steps and keeps more of them from
+there.  If that is not enough, it goes back further and keeps even more.  Between these attempts it
+tries to prove that no linearization exists.  To do so, it goes back some steps and restarts with
+every state and with no call pending, applied or used.  These configurations dominate all that are
+possible at that step, so if none survives and nothing was pruned, there is no linearization.
 
-So no verdict is a guess: *valid* comes with a linearization, which is verified, and *invalid* only
-from a search that was not pruned.
+No verdict is a guess.  A *valid* verdict comes with a verified linearization, and an *invalid* one
+comes only from a search that was not pruned.
 """
 
 from __future__ import annotations
@@ -70,28 +75,28 @@ from splitbrain.checkers.linearizable.prepare import (
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID
 
 WIDTH_COMPLETE: Final = 64
-"""The number of configurations up to which the search is not pruned."""
+"""The search is not pruned while it has at most this many configurations."""
 WIDTH: Final = 8
-"""The number that is kept once it is pruned."""
+"""The number of configurations that a pruned search keeps."""
 WIDENING: Final = 4
-"""How many times as many configurations each further attempt keeps."""
+"""The factor by which each retry increases the number of configurations kept."""
 STEPS_BACK: Final = 64
-"""How many steps the first further attempt goes back; each next one goes back twice as far."""
+"""The number of steps that the first retry goes back.  Each further retry doubles it."""
 CHECKPOINT_STEPS: Final = 32
 BYTES_PER_CONFIGURATION: Final = 600
 """An upper estimate of the memory for one configuration while an event is processed."""
 CRASHED_COST: Final = 16
-"""The cost of a crashed call; a pending call costs 4, an applied one 1."""
+"""The cost of using a crashed call.  A pending call costs 4, and an applied call costs 1."""
 DOOMED: Final = 1 << 20
 
 State = Any
 
 Configuration = tuple[State, int, int, int]
-"""State, mask of pending calls, mask of applied calls, packed counts of crashed calls used."""
+"""The state, the masks of pending and of applied calls, and the packed counts of crashed calls used."""
 
 
 class _Path(NamedTuple):
-    """The last call that took effect before a configuration, its step, and the path before it.
+    """The last call that took effect before a configuration, its step, and the preceding path.
 
     Reads and free writes are not on the path.
     """
@@ -105,26 +110,26 @@ Configurations = dict[Configuration, _Path | None]
 
 
 class _BoundReached(Exception):
-    """A bound was reached; the argument says which."""
+    """Raised when the search reaches a limit.  The argument names the limit."""
 
 
 class _Search:
-    """A search at one step.
+    """The state of a search.
 
     Attributes:
-        step_number: that of the next step.
-        configurations: those before it.
-        width: how many of them are kept.
+        step_number: the number of the next step.
+        configurations: the configurations before that step.
+        width: the maximum number of configurations to keep.
         is_pruned: whether a possible configuration was ever dropped.
         drops_doomed: whether configurations are dropped before the end of the call that dooms them.
-        calls_by_bit: the completed calls that are open, by bit.
-        crashed: numbers of the crashed calls that began, by the number of their action.
-        open_calls: what the open calls expect and offer at this step.
+        calls_by_bit: the open calls that will complete, by bit.
+        crashed: the numbers of the crashed calls that have begun, by the number of their action.
+        open_calls: the values that the open calls expect and produce at this step.
         ending_bit: the bit of the call that ends at this step.
-        bridge_values: the values from which crashed cas lead to an expected one.
-        useful_actions: the numbers of the crashed actions that may be of use at this step.
-        may_append: whether one of them is an append.
-        failed_call: if the calls are not linearizable, a call by whose end that is certain.
+        bridge_values: the values from which crashed cas calls lead to an expected value.
+        useful_actions: the numbers of the crashed actions that may be useful at this step.
+        may_append: whether one of those actions is an append.
+        failed_call: if the calls are not linearizable, a call by whose end this is certain.
     """
 
     def __init__(
@@ -154,7 +159,7 @@ class _Search:
         self.failed_call: Call | None = None
 
     def run(self) -> bool:
-        """Whether the calls are linearizable."""
+        """Return whether the calls are linearizable."""
         checkpoints: list[tuple[int, Configurations, bool]] = []
         hardest_step = attempts = 0
         while self.step_number < len(self.steps):
@@ -185,7 +190,7 @@ class _Search:
         return True
 
     def _go_back(self, step_number: int) -> None:
-        """Undo the steps from the one with that number on."""
+        """Undo all steps from ``step_number`` onward."""
         for step in reversed(self.steps[step_number : self.step_number]):
             self.calls_by_bit[step.bit] = step.call
             for bit in step.new_calls:
@@ -196,7 +201,7 @@ class _Search:
         self.step_number = step_number
 
     def _is_impossible(self, effort: int) -> bool:
-        """Whether no configuration some steps back, however favourable, leads past the current step."""
+        """Return whether even the best case some steps back cannot get past the current step."""
         if self.prefixes.useful:
             return False
         end, steps_back = self.step_number, 1
@@ -218,12 +223,12 @@ class _Search:
         return False
 
     def _note_failure(self, call: Call) -> None:
-        """Note that a configuration that was dropped would not have outlasted this call."""
+        """Record that a dropped configuration would not have survived this call."""
         if self.failed_call is None or call.end > self.failed_call.end:
             self.failed_call = call
 
     def _possible_states(self, end: int) -> list[State]:
-        """The current states that may matter to a step before ``end``; UNSEEN stands for all others."""
+        """Return the states that may matter to a step before ``end``.  UNSEEN represents all others."""
         calls = [*self.calls_by_bit.values()]
         for step in self.steps[self.step_number : end]:
             calls += step.new_calls.values()
@@ -277,7 +282,7 @@ class _Search:
         self.step_number += 1
 
     def _begin_step(self, step: Step) -> None:
-        """Add the calls that begin, and find out which values the open calls expect and offer."""
+        """Add the calls that begin, and compute the values that the open calls expect and produce."""
         self.ending_bit = step.bit
         self.calls_by_bit.update(step.new_calls)
         for call in step.new_crashed:
@@ -288,7 +293,7 @@ class _Search:
         self.bridge_values, self.useful_actions = set(), []
         values = {**self.open_calls.reads, **self.open_calls.cas}
         values_to_visit = list(values)
-        for value in values_to_visit:  # which grows meanwhile
+        for value in values_to_visit:  # the list grows during the loop
             for number in self.crashed_sources.get(value, ()):
                 if self.crashed[number]:
                     self.useful_actions.append(number)
@@ -305,7 +310,7 @@ class _Search:
         )
 
     def _after_open_call(self, configuration: Configuration) -> list[tuple[Configuration, int]]:
-        """The configurations after one more open call, and the number of that call."""
+        """Return the configurations after one more open call, each with the number of that call."""
         state, pending, applied, crashes = configuration
         open_calls, has_appends = self.open_calls, self.prefixes.useful
         successors: list[tuple[Configuration, int]] = []
@@ -340,7 +345,7 @@ class _Search:
     def _after_crashed_call(
         self, configuration: Configuration
     ) -> list[tuple[Configuration, int]]:
-        """The configurations after one more crashed call, and the number of that call."""
+        """Return the configurations after one more crashed call, each with the number of that call."""
         state, pending, applied, crashes = configuration
         open_calls, has_appends = self.open_calls, self.prefixes.useful
         successors: list[tuple[Configuration, int]] = []
@@ -363,7 +368,7 @@ class _Search:
         return successors
 
     def _is_wanted(self, value: State, kind: str, configuration: Configuration) -> bool:
-        """Whether a call could observe ``value`` next if it were written or appended now."""
+        """Return whether a call could observe ``value`` next if it were written or appended now."""
         state, pending, applied, _ = configuration
         open_calls = self.open_calls
         if open_calls.mismatches.get(state, 0) & pending:
@@ -379,7 +384,7 @@ class _Search:
         )
 
     def _text_after(self, state: State, action: Action) -> State:
-        """The state after a possible write, append or cas, where there are appends."""
+        """Return the state after a write, append or successful cas, in a history with appends."""
         if action[0] != "append":
             return self.prefixes.canonical(action[-1])
         if state is UNSEEN:
@@ -389,11 +394,11 @@ class _Search:
     def _best(
         self, configurations: Configurations, count_max: int, ended_bit: int
     ) -> Configurations:
-        """The best configurations, none of which dominates another one.
+        """Return the best configurations, none of which dominates another.
 
         Args:
-            count_max: how many to keep at most.
-            ended_bit: the bit of the call that has just ended, if any.
+            count_max: the maximum number to keep.
+            ended_bit: the bit of the call that has just ended, or 0.
         """
         ranked: list[tuple[int, int, Configuration]] = []
         for configuration in configurations:
@@ -427,7 +432,7 @@ class _Search:
         return best
 
     def _cost_of_last_chances(self, configuration: Configuration, ended_bit: int) -> int:
-        """The cost of the crashed calls that it still needs; DOOMED if none can restore a value."""
+        """Return the cost of the crashed calls still needed, or DOOMED if a value is unreachable."""
         state, pending, applied, crashes = configuration
         cost = 0
         for value, observers in self.open_calls.last_chance.items():
@@ -461,7 +466,7 @@ class _Search:
             raise _BoundReached(why)
 
     def linearization(self) -> tuple[int, ...]:
-        """The order that needs the fewest crashed calls."""
+        """Return the linearization that needs the fewest crashed calls."""
         path_by_crashes = {
             self.counts.total(reached[3]): path for reached, path in self.configurations.items()
         }
@@ -476,7 +481,7 @@ class _Search:
 def check_jit(
     calls: Calls, model: Model, budget: Budget, steps_max: int | None = None
 ) -> Outcome:
-    """Decide by the best configurations; ``steps_max`` bounds the number of those explored."""
+    """Decide the calls by this search.  ``steps_max`` limits the configurations explored."""
     search = _Search(calls, model, budget, steps_max)
     try:
         linearizable = search.run()
@@ -493,7 +498,9 @@ def check_jit(
             explored=search.explored,
         )
     order = search.linearization()
-    assert is_linearization(calls, order, model), "the order found is no linearization"
+    assert is_linearization(calls, order, model), (
+        "the search returned an order that is not a linearization"
+    )
     needed = tuple(sorted(number for number in order if calls[number].crashed))
     return Outcome(
         verdict=VALID, engine="jit", order=order, needed=needed, explored=search.explored
@@ -501,16 +508,16 @@ def check_jit(
 
 
 def jit_applies(model: Model) -> bool:
-    """Whether the engine knows the model's actions."""
+    """Return whether this engine supports the model's actions."""
     return model.family == "register"
 
 
 def useful_crashed(calls: Calls) -> list[Action]:
-    """The crashed actions that a linearization may need, in order of first use.
+    """Return the crashed actions that a linearization may need, in order of first use.
 
-    A crashed action whose value no call observes can be removed from any linearization: only a blind
-    write can follow it directly, and that does not depend on it.  A "not v" or an append may observe
-    any value.
+    A crashed action whose value no call observes can be removed from any linearization.  Only a
+    blind write can follow it directly, and a blind write does not depend on it.  A "not v" or an
+    append may observe any value.
     """
     crashed = dict.fromkeys(call.action for call in calls if call.crashed)
     if any(call.action[0] in ("not", "append") for call in calls):
@@ -526,7 +533,7 @@ def useful_crashed(calls: Calls) -> list[Action]:
 
 
 def reachable_values(values: set[State], pairs: Sequence[tuple[State, State]]) -> set[State]:
-    """The values, and all that can be reached from them by pairs (from, to)."""
+    """Return the values, plus all values that are reachable from them through (from, to) pairs."""
     closure, size = set(values), -1
     while size < len(closure):
         size = len(closure)
@@ -542,26 +549,26 @@ OBSERVING_KINDS: Final = ("read", "cas", "not")
 
 
 class _Unseen:
-    """Any string that no later call expects."""
+    """Represents any string that no later call expects."""
 
     def __repr__(self) -> str:
-        return "a string that no later operation saw"
+        return "a string that no later operation observed"
 
 
 UNSEEN: Final = _Unseen()
 
 
 class Prefixes:
-    """Finds dead ends among the states of one key; ``at`` moves on to an event, in order.
+    """Finds dead ends among the states of one key.  Call ``at`` for each event, in order.
 
-    k concurrent appends can produce k! strings, of which a later read confirms one.  Until the string
-    is overwritten, every read returns an extension of the present one.  So while no overwrite is
-    open, a state is a dead end if it is no prefix of the result of an open read, or of the next read,
-    that ends before the next overwrite begins.
+    k concurrent appends can produce k! strings, of which a later read confirms one.  Until the
+    string is overwritten, every read returns an extension of the current string.  While no
+    overwrite is open, a state is therefore a dead end if it is not a prefix of the result of an
+    open read or of the next read, provided that this read ends before the next overwrite begins.
 
-    A string that is no prefix of any value that a later call expects will never be observed.  All
-    such strings are merged into one state, UNSEEN, which only an overwrite can leave.  Only a "not v"
-    can make use of it.
+    A string that is not a prefix of any value that a later call expects will never be observed.
+    All such strings are merged into one state, UNSEEN.  Only an overwrite can leave that state, and
+    only a "not v" can make use of it.
     """
 
     def __init__(self, calls: Calls) -> None:
@@ -589,7 +596,7 @@ class Prefixes:
         self._reads: list[tuple[int, Call]] = []
 
     def at(self, position: int, calls: Mapping[int, Call]) -> None:
-        """Move on to the event with that index, where ``calls`` are open, by bit."""
+        """Advance to the event with index ``position``, at which ``calls`` (by bit) are open."""
         if not self.useful:
             return
         self._position = position
@@ -607,7 +614,10 @@ class Prefixes:
         self._reads = [(bit, read) for bit, read in reads if read.end < overwrite]
 
     def refuted_by(self, state: Any, done: int) -> Call | None:
-        """The first later read that rules the state out; ask only if no undone overwrite is open."""
+        """Return the first later read that rules out the state.
+
+        Call this only if every open overwrite has already taken effect.
+        """
         if self.may_be_overwritten:
             return None
         text = None if state is UNSEEN else _text(state)
@@ -618,14 +628,14 @@ class Prefixes:
         return None
 
     def canonical(self, state: Any) -> Any:
-        """The state, or UNSEEN if no call that ends after this event expects an extension of it."""
+        """Return the state, or UNSEEN if no call that ends later expects an extension of it."""
         if state is UNSEEN:
             return UNSEEN
         text = _text(state)
         if text not in self._last_extension:
             begin = bisect_left(self._expected_texts, text)
             following = islice(self._expected_texts, begin, None)
-            extensions = takewhile(lambda asked: asked.startswith(text), following)
+            extensions = takewhile(lambda expected: expected.startswith(text), following)
             self._last_extension[text] = max(
                 map(self._last_expected.__getitem__, extensions), default=-1
             )

@@ -1,11 +1,11 @@
-"""The longest order that fits: of all calls, or of those until the first that fits nowhere.
+"""Find the longest linearizable prefix of a history, and an order for it.
 
     p0  |-write 1-|                   |-read 2-|
     p1               |-write 2-|                     |-read 1-|       fits nowhere
 
-If a prefix of a history has no linearization, no longer prefix has one.  So the longest prefix that has
-one is found by bisection, unless the engine names the failing call.  Calls that were open at the end of
-the prefix have no result yet, and may be in the order or not.
+If a prefix of a history has no linearization, no longer prefix has one.  The longest prefix that
+has one can therefore be found by bisection, unless the engine already identifies the failing call.
+Calls that are open at the end of the prefix have no result yet, and may or may not be in the order.
 """
 
 from __future__ import annotations
@@ -36,15 +36,15 @@ from splitbrain.history.op import Op
 SECONDS: Final = 60.0
 
 Decide = Callable[..., Outcome]
-"""Takes ``calls``, ``model`` and ``budget``."""
+"""An engine, called with ``calls``, ``model`` and ``budget``."""
 
 
 def longest_order(
     calls: Calls, model: Model, decide: Decide, budget: Budget
 ) -> tuple[Calls, Call | None]:
-    """The calls of the longest order, and the first call that fits nowhere.
+    """Return the calls of the longest order, and the first call that fits nowhere.
 
-    That is None if all fit, or if the budget ended before it was known.
+    That call is None if all calls fit, or if the budget ran out before it was found.
     """
     completed = sorted((call for call in calls if not call.crashed), key=lambda call: call.end)
     longest: Calls = ()
@@ -69,7 +69,7 @@ def longest_order(
 
 
 def calls_until(calls: Calls, end: int, model: Model) -> Calls:
-    """The calls as they were known at that event, with numbers of their own."""
+    """Return the calls as they were known at the event ``end``, renumbered."""
     calls_so_far: list[Call] = []
     for call in calls:
         if call.begin > end:
@@ -86,7 +86,7 @@ def calls_until(calls: Calls, end: int, model: Model) -> Calls:
 def order_of(
     calls: Calls, model: Model, order: Sequence[int] | None, budget: Budget
 ) -> Sequence[int] | None:
-    """A verified linearization of calls that have one: the engine's ``order``, or one made here."""
+    """Return a verified linearization of linearizable calls, using ``order`` if it is usable."""
     if order is None and zones_apply(calls, model):
         order = zones_order(calls, model)
     if order is None or not keeps_order(order, calls, model):
@@ -95,10 +95,10 @@ def order_of(
 
 
 def keeps_order(order: Sequence[int], calls: Calls, model: Model) -> bool:
-    """Whether it is a linearization that keeps the calls of each client in their order.
+    """Return whether ``order`` is a linearization that preserves each client's order of calls.
 
-    Calls of one client overlap if its clock was too coarse.  One of unknown outcome may take effect
-    after the client's later calls.
+    The calls of one client overlap if its clock was too coarse.  An indeterminate call may take
+    effect after the client's later calls.
     """
     last: dict[int, int] = {}
     for number in order:
@@ -116,12 +116,12 @@ Operation = tuple[Op, Op | None]
 
 
 class LongestOrder(NamedTuple):
-    """The longest order of the operations of one object.
+    """The longest valid order of the operations on one object.
 
     Attributes:
-        operations: in that order; one that was still open has no completion.
-        misfit: the first operation that fits nowhere; None if all fit, or if the budget ended before it
-            was known.
+        operations: the operations in that order.  One that was still open has no completion.
+        misfit: the first operation that fits nowhere.  It is None if all fit, or if the budget ran
+            out before it was found.
     """
 
     operations: tuple[Operation, ...]
@@ -129,25 +129,26 @@ class LongestOrder(NamedTuple):
 
 
 class LinearizableResult(Result, frozen=True, kw_only=True, omit_defaults=True, dict=True):
-    """A result that also has an order, which is computed when asked for, and never stored."""
+    """A result that can also compute an order on demand.  The order is never stored."""
 
     def remember(self, parts: Mapping[Any, History], model: Model, decide: Decide) -> None:
-        """Keep what an order can be computed from."""
+        """Keep the data that is needed to compute an order."""
         self.__dict__["remembered"] = (parts, model, decide)
 
     def longest_order(self, key: Any = None, budget: Budget | None = None) -> LongestOrder:
-        """The longest order that fits the operations of a key.
+        """Return the longest order that fits the operations on a key.
 
         Args:
-            key: by default the first with a violation, or else the first.
-            budget: by default SECONDS.
+            key: defaults to the first key with a violation, or else to the first key.
+            budget: defaults to SECONDS.
 
         Raises:
             RequestError: the history has no such key, or this is a copy of the checker's result.
         """
         if "remembered" not in self.__dict__:
             raise RequestError(
-                "only the result that a LinearizableChecker returned has an order"
+                "longest_order() needs the result that LinearizableChecker returned, not a "
+                "copy or a stored result"
             )
         parts, model, decide = self.__dict__["remembered"]
         if key is None:

@@ -1,34 +1,36 @@
-"""Sequential models: a function from state and action to the next state.
+"""Sequential models: functions from a state and an action to the next state.
 
 A history is linearizable if each call has a linearization point between its invocation and its
-completion, such that a *model* accepts the calls in the order of these points.  A model turns a pair
-of events into an **action** (a hashable tuple that includes the result), and steps states by actions:
+completion, such that a *model* accepts the calls in the order of these points.  A model turns a
+pair of events into an **action**, which is a hashable tuple that includes the result, and applies
+actions to states:
 
     >>> model = make_model("cas-register")
     >>> state = model.step(model.init(), ("write", 3))
     >>> state, model.step(state, ("cas", 3, 4)), model.step(state, ("read", 9))
     (3, 4, None)
 
-``step`` returns ``None`` for an impossible action, so the state of an empty register is NIL.
+Because ``step`` returns ``None`` for an impossible action, the state of an empty register is NIL.
 
-Actions of the register family (register, cas-register, kv), which engines know:
+The engines have special support for the actions of the register family (register, cas-register,
+kv):
 
 ========================  ==============================================================
 ``("read", v)``           possible if the state is v
 ``("not", v)``            possible if the state is not v: a failed cas that saw a mismatch
 ``("write", v)``          always possible; the state becomes v (a delete writes NIL)
-``("cas", old, new)``     possible if the state is old; becomes new
+``("cas", old, new)``     possible if the state is old; the state becomes new
 ``("append", s)``         always possible; the state becomes state + s (NIL counts as "")
 ========================  ==============================================================
 
-A failed operation never happened and is dropped, with two exceptions that are observations: a
-completion with ``observed`` in its ``ext`` read that value, and a cas with ``mismatch`` true in its
-``ext`` saw another value than its old one.  An ok change that returned false was refused: a cas saw
-another value, and the others are dropped.
+A failed operation had no effect and is dropped, except in two cases where it is an observation.  A
+completion with ``observed`` in its ``ext`` read that value, and a cas with ``mismatch`` set in its
+``ext`` saw a value other than the expected one.
 
-A response to a change may be nil, true, ``"ok"``, or a copy of the request; false means that the change
-was refused.  The request of a read may be empty, or hold the result, as in Knossos's histories.  Any
-other value would be ignored, so a history file that has one is rejected.
+The response to an update may be nil, true, ``"ok"`` or a copy of the request.  A response of false
+means that the update was rejected: a cas then counts as having seen another value, and other
+updates are dropped.  The request of a read may be empty, or may hold the result as in Knossos's
+histories.  Any other value would be ignored, so a history file that contains one is rejected.
 """
 
 from __future__ import annotations
@@ -47,11 +49,11 @@ NilReads = Literal["value", "wildcard"]
 
 
 OBSERVING: Final = ("read", "not")
-"""Actions of the register family that change nothing."""
+"""The actions of the register family that do not change the state."""
 
 
 def observing_kinds(model: Model) -> Collection[str]:
-    """The kinds of actions that change nothing."""
+    """Return the kinds of actions that do not change the state."""
     if model.family == "register":
         return OBSERVING
     kinds: Collection[str] = getattr(model, "observing", ())
@@ -74,51 +76,51 @@ NIL: Final = _Nil()
 
 
 def as_state(value: Any) -> Any:
-    """A value as a state: hashable, with NIL for None."""
+    """Convert a value to a hashable state, with NIL for None."""
     if type(value) is int or type(value) is str:
         return value
     return NIL if value is None else freeze(value)
 
 
 class Model(Protocol):
-    """A sequential object.  Immutable, and all methods are pure functions."""
+    """A sequential object.  It is immutable, and all of its methods are pure functions."""
 
     name: str
     family: str | None
-    """``register`` if its actions are those of the register family, else None."""
+    """``register`` if the model's actions are those of the register family, otherwise None."""
 
     def init(self) -> State:
-        """The initial state; hashable, never None."""
+        """Return the initial state, which must be hashable and not None."""
 
     def step(self, state: State, action: Action) -> State | None:
-        """The state after ``action``, or None if it is impossible."""
+        """Return the state after ``action``, or None if the action is impossible."""
 
     def action(self, invoke: Op, completion: Op | None) -> Action | None:
-        """What this call does, or None if the call does not matter.
+        """Return what this call does, or None if the call is irrelevant.
 
-        If the completion is None or of type info, the call may take effect at any later time or never.
-        Its action must then have its full effect, or none if it is impossible.
+        If the completion is None or has type info, the call may take effect at any later time, or
+        never.  Its action must then have its full effect, or no effect if it is impossible.
         """
 
     def split(self, history: History) -> Mapping[Any, History]:
-        """The independent parts of a history, by key; a single part if the model has none."""
+        """Return the independent parts of a history by key, or a single part if there are none."""
 
     def describe(self, action: Action) -> str:
-        """The action in a few words, such as ``read 3``."""
+        """Describe the action in a few words, such as ``read 3``."""
 
 
 class Register:
-    """One value per key, with those of the family's operations that its name allows.
+    """One value per key.  The name selects which of the family's operations are allowed.
 
     Args:
-        name: ``register`` (read, write), ``cas-register`` (and cas, delete) or ``kv`` (and append,
-            with the aliases get and put).
-        initial: the value before any write; None for nothing.
-        nil_reads: what an ok read of None means.  ``value``: the register was empty.  ``wildcard``:
-            any value, as in Knossos's histories.
+        name: ``register`` (read, write), ``cas-register`` (also cas and delete) or ``kv`` (also
+            append, and the aliases get and put).
+        initial: the value before the first write, or None for an empty register.
+        nil_reads: what a successful read of None means.  With ``value``, the register was empty.
+            With ``wildcard``, it may have had any value, as in Knossos's histories.
 
     Raises:
-        UnknownName: there is no model of that name.
+        UnknownName: there is no model with that name.
     """
 
     family: str | None = "register"
@@ -138,7 +140,7 @@ class Register:
         return self._initial
 
     def step(self, state: State, action: Action) -> State | None:
-        """See the module's table."""
+        """Apply an action as described in the module's docstring."""
         kind = action[0]
         if kind == "append":
             return action[1] if state is NIL else f"{state}{action[1]}"
@@ -147,7 +149,7 @@ class Register:
         return state if kind in OBSERVING else action[-1]
 
     def action(self, invoke: Op, completion: Op | None) -> Action | None:
-        """See the module's docstring."""
+        """Convert a call to an action as described in the module's docstring."""
         function = self._functions.get(invoke.f)
         if function is None:
             raise unknown_function(invoke, f"model {self.name}", self._functions)
@@ -168,7 +170,7 @@ class Register:
             return ("cas", as_state(old), as_state(new))
         if function == "append" and not isinstance(invoke.value, str):
             raise BadOperation(
-                invoke, f"the value of an append is a string, not {invoke.value!r}"
+                invoke, f"the value of an append must be a string, not {invoke.value!r}"
             )
         return (function, as_state(invoke.value))
 
@@ -181,15 +183,15 @@ class Register:
         return None
 
     def split(self, history: History) -> Mapping[Any, History]:
-        """By key: registers are independent of each other (locality, Herlihy & Wing 1990)."""
+        """Split by key, because registers are independent (locality, Herlihy & Wing 1990)."""
         return history.by_key()
 
     def for_file(self, history: History) -> Register:
-        """This model, if it uses every value of a history file.
+        """Return this model after checking that it uses every value in a history file.
 
         Raises:
             BadOperation: a value would be ignored.
-            RequestError: the history appends to an initial value that is not text.
+            RequestError: the history appends to an initial value that is not a string.
         """
         is_text = self._initial is NIL or type(self._initial) in (str, int)
         if (
@@ -198,7 +200,8 @@ class Register:
             and any(op.f == "append" for op in history)
         ):
             raise RequestError(
-                f"the history appends text, so --initial must be text, not {show(self._initial)}"
+                "--initial must be a string because the history contains appends, but it is "
+                f"{show(self._initial)}"
             )
         for invoke, end in succeeded(history):
             function, request, response = self._functions.get(invoke.f), invoke.value, end.value
@@ -214,15 +217,15 @@ class Register:
         return self
 
     def observes(self, action: Action) -> bool:
-        """Whether a completed call with this action depends on the state."""
+        """Return whether a completed call with this action depends on the state."""
         return action[0] not in ("write", "append")
 
     def describe(self, action: Action) -> str:
-        """``read 3``, ``cas 3 to 4``, ``see other than 3``."""
+        """Describe an action, such as ``read 3``, ``cas 3 to 4`` or ``failed cas from 3``."""
         if action[0] == "cas":
             return f"cas {show(action[1])} to {show(action[2])}"
         if action[0] == "not":
-            return f"see other than {show(action[1])}"
+            return f"failed cas from {show(action[1])}"
         if action == ("write", NIL):
             return "delete"
         return f"{action[0]} {show(action[1])}"
@@ -244,7 +247,7 @@ make_model = Register
 def _pair(invoke: Op) -> tuple[Any, Any]:
     value = invoke.value
     if not isinstance(value, list | tuple) or len(value) != 2:
-        raise BadOperation(invoke, f"the value of a cas is [old, new], not {value!r}")
+        raise BadOperation(invoke, f"the value of a cas must be [old, new], not {value!r}")
     return value[0], value[1]
 
 
@@ -252,7 +255,7 @@ def _pair(invoke: Op) -> tuple[Any, Any]:
 
 
 def is_echo(invoke: Op, completion: Op) -> bool:
-    """Whether the response repeats the request; true is not 1."""
+    """Return whether the response repeats the request.  True is not equal to 1."""
     request, response = invoke.value, completion.value
     if type(request) in (int, str):
         return type(response) is not bool and bool(request == response)
@@ -260,7 +263,7 @@ def is_echo(invoke: Op, completion: Op) -> bool:
 
 
 def is_refusal(invoke: Op, completion: Op | None) -> bool:
-    """Whether a change was answered by false, and so had no effect."""
+    """Return whether an update returned false, and therefore had no effect."""
     return (
         completion is not None
         and completion.value is False
@@ -270,7 +273,7 @@ def is_refusal(invoke: Op, completion: Op | None) -> bool:
 
 
 def is_acknowledgement(invoke: Op, completion: Op) -> bool:
-    """Whether the response says no more than whether the change took effect."""
+    """Return whether the response only indicates whether the update took effect."""
     response = completion.value
     return (
         response is None
@@ -281,44 +284,47 @@ def is_acknowledgement(invoke: Op, completion: Op) -> bool:
 
 
 def succeeded(history: History) -> Iterator[tuple[Op, Op]]:
-    """The ok operations."""
+    """Yield the invocation and completion of each successful operation."""
     for invoke, completion in history.invocations():
         if completion is not None and completion.type == "ok":
             yield invoke, completion
 
 
 def require_acknowledgement(invoke: Op, completion: Op, model: str) -> None:
-    """Raise BadOperation if the response to a change has an unexpected value."""
+    """Raise BadOperation if the response to an update has an unexpected value."""
     if not is_acknowledgement(invoke, completion):
         raise unusable(
             completion,
             model,
-            f"it must be nil, true, false (refused) or the value of the request, "
-            f"{excerpt(invoke.value)}; put a revision in a separate field, and name it with --order",
+            "it must be nil, true, false (rejected) or the value of the request, "
+            f"{excerpt(invoke.value)}. To record a revision, put it in a separate field and "
+            "name that field with --order",
         )
 
 
 def require_no_argument(invoke: Op, completion: Op, model: str) -> None:
-    """Raise BadOperation if the request of an operation without an argument has one."""
+    """Raise BadOperation if an operation that takes no argument was given one."""
     if invoke.value and not is_echo(invoke, completion):
         raise unusable(
-            invoke, model, f'{invoke.f} takes no argument; name an object in the field "key"'
+            invoke,
+            model,
+            f'{invoke.f} takes no argument. To name an object, use the field "key"',
         )
 
 
 def require_same_keys(history: History) -> None:
-    """Raise BadOperation if a response has another key than its request."""
+    """Raise BadOperation if a response has a different key than its request."""
     for invoke, completion in succeeded(history):
         if completion.key is not None and completion.key != invoke.key:
             raise BadOperation(
                 completion,
-                f'field "key" of this {invoke.f} response is {excerpt(completion.key)}, but that of '
-                f"its request is {excerpt(invoke.key)}; give both the same key",
+                f"this {invoke.f} response has the key {excerpt(completion.key)}, but its "
+                f"request has the key {excerpt(invoke.key)}. Both must have the same key",
             )
 
 
 def unusable(op: Op, model: str, remedy: str, entry: str | None = None) -> BadOperation:
-    """The error for the value of an event, or for one entry of a value that is a map."""
+    """Return the error for an event's value, or for one entry of a map, that a model cannot use."""
     side = "request" if op.type == "invoke" else "response"
     field, value = "value", op.value
     if entry is not None:

@@ -1,10 +1,10 @@
-"""Models of plug-ins: a wrong return value or an exception is reported with its operation.
+"""Check custom models, and report a wrong return value or an exception with its operation.
 
-    event 12: model ticket-counter, TicketCounter (/home/me/my_model.py:4), broke its contract in step,
-    asked for take -> 3 in state 2: apply returned 5, not (state, result), nor None for what cannot
-    happen
+    event 12: model ticket-counter, TicketCounter (/home/me/my_model.py:4), failed in step for
+    take -> 3 in state 2: apply returned 5; expected (state, result), or None if the operation is
+    impossible
 
-Without this, either would end as a ``TypeError`` somewhere in a search.
+Without these checks, such a mistake would surface as a ``TypeError`` deep inside a search.
 """
 
 from __future__ import annotations
@@ -32,27 +32,27 @@ T = TypeVar("T")
 
 
 def with_contract(model: Any) -> Model:
-    """The model, with its return values checked unless it is one of splitbrain's.
+    """Wrap a custom model so that its return values are checked.  Bundled models are not wrapped.
 
     Raises:
-        TypeError: it is no model.
+        TypeError: the argument is not a model.
     """
     if isinstance(model, type):
-        raise TypeError(f"a model is an object, not a class: write {model.__name__}()")
+        raise TypeError(f"expected a model instance, but got a class. Write {model.__name__}()")
     missing_methods = [name for name in _RULES if not callable(getattr(model, name, None))]
     if missing_methods:
         raise TypeError(
-            f"{describe_origin(model)} is no model, as it lacks {', '.join(missing_methods)}; derive it from "
-            "splitbrain.SequentialObject"
+            f"{describe_origin(model)} is not a model: it is missing "
+            f"{', '.join(missing_methods)}. Derive it from splitbrain.SequentialObject"
         )
     return model if type(model).__module__.startswith("splitbrain.") else _CheckedModel(model)
 
 
 def run_with_values(model: Model, run: Callable[[Model], T]) -> T:
-    """``run(model)``, repeated with the other form of values if a custom model raises an exception.
+    """Call ``run(model)``, and retry with the other form of values if a custom model raises.
 
-    A model that was written for the markers of ``freeze`` reads a map as ``dict(value[1:])``, for
-    example.  If the second run fails too, the first error is raised.
+    For example, a model written for the markers of ``freeze`` reads a map as ``dict(value[1:])``.
+    If the retry also fails, the first error is raised.
     """
     try:
         return run(model)
@@ -89,11 +89,11 @@ _RULES: Final[Mapping[str, tuple[Callable[[Any], bool], str]]] = {
     "split": (_is_split, "a mapping from keys to parts of the history"),
     "describe": (lambda text: isinstance(text, str), "text"),
 }
-"""What each method returns."""
+"""For each method of a model, a test of its return value and a description of that value."""
 
 
 class _Exact(msgspec.Struct, frozen=True, eq=False):
-    """A state with booleans in it.  Unlike in Python, true and 1 differ."""
+    """A state that contains booleans.  Unlike in Python, true is not equal to 1."""
 
     state: Any
     frozen: Any
@@ -115,16 +115,16 @@ def _has_booleans(frozen: Any) -> bool:
 
 
 class _CheckedModel:
-    """Calls ``inner``, and checks what it returns.
+    """Calls the model ``inner`` and checks what it returns.
 
-    Engines cache by actions and states.  Those of a model with plain values are therefore converted,
-    so that a write of true is not mistaken for a write of 1.
+    The engines cache by action and state.  The actions and states of a model with plain values are
+    therefore converted, so that a write of true is not mistaken for a write of 1.
     """
 
     def __init__(self, inner: Any) -> None:
         self.inner = inner
         self.name = str(getattr(inner, "name", type(inner).__name__))
-        # Inherited, it would promise that the class behaves like the one from which it is derived.
+        # The family is not inherited, because a subclass need not behave like its base class.
         self.family: str | None = vars(type(inner)).get("family")
         self.observing: Collection[str] = getattr(inner, "observing", ())
         self.ordered_by: str | None = getattr(inner, "ordered_by", None)
@@ -144,7 +144,7 @@ class _CheckedModel:
 
     def step(self, state: State, action: Action) -> State | None:
         def situation() -> str:
-            return f", asked for {self.describe(action)} in state {_short(show(state))}"
+            return f" for {self.describe(action)} in state {_short(show(state))}"
 
         invoke = self._invocations.get(action)
         before = state.state if isinstance(state, _Exact) else state
@@ -152,7 +152,8 @@ class _CheckedModel:
         new_state = self._call("step", invoke, situation, before, plain_action)
         if action[0] in self.observing and new_state not in (None, before):
             problem = (
-                f"{action[0]} is observing, and changed the state to {_short(show(new_state))}"
+                f"{action[0]} is listed in observing, but it changed the state to "
+                f"{_short(show(new_state))}"
             )
             raise self._error("step", invoke, situation, problem)
         return self._exact(new_state)
@@ -165,7 +166,7 @@ class _CheckedModel:
 
     def action(self, invoke: Op, completion: Op | None) -> Action | None:
         def situation() -> str:
-            return f", asked for {invoke.f} {_short(show(invoke.value))}"
+            return f" for {invoke.f} {_short(show(invoke.value))}"
 
         action: Action | None = self._call("action", invoke, situation, invoke, completion)
         return None if action is None else self._registered(action, invoke)
@@ -189,9 +190,7 @@ class _CheckedModel:
     def describe(self, action: Action) -> str:
         invoke = self._invocations.get(action)
         plain_action = self._plain_actions.get(action, action)
-        return str(
-            self._call("describe", invoke, lambda: f", asked for {action}", plain_action)
-        )
+        return str(self._call("describe", invoke, lambda: f" for {action}", plain_action))
 
     def _call(
         self, method: str, invoke: Op | None, situation: Callable[[], str], *arguments: Any
@@ -202,9 +201,9 @@ class _CheckedModel:
             if is_valid(result):
                 return result
             problem = f"it returned {_short(repr(result))}, not {expected}"
-        except RequestError:  # it says what is wrong with the history
+        except RequestError:  # the error is about the history, not the model
             raise
-        except Exception as error:  # noqa: BLE001 (whatever a plug-in raises)
+        except Exception as error:  # noqa: BLE001 (any exception from a plugin)
             problem = mistake_in(error) or str(error)
             is_object = isinstance(self.inner, SequentialObject)
             self.may_need_other_values = is_object and reads_values(type(self.inner))
@@ -214,8 +213,8 @@ class _CheckedModel:
         self, method: str, invoke: Op | None, situation: Callable[[], str], problem: str
     ) -> RequestError:
         text = (
-            f"model {self.name}, {describe_origin(self.inner)}, broke its contract in {method}{situation()}: "
-            f"{problem}"
+            f"model {self.name}, {describe_origin(self.inner)}, failed in "
+            f"{method}{situation()}: {problem}"
         )
         return RequestError(text) if invoke is None else BadOperation(invoke, text)
 

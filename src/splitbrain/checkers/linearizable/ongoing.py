@@ -1,18 +1,19 @@
-"""Checks registers while clients still use them.
+"""Check registers while clients are still using them.
 
-A violation never heals: if the operations so far have no linearization, neither has the whole history.
-Operations that are still open may or may not have taken effect, as those of unknown outcome.
+A violation is permanent: if the operations so far have no linearization, neither does the whole
+history.  Operations that are still open are treated like indeterminate ones, which may or may not
+have taken effect.
 
-To keep memory and time bounded, operations are forgotten once they are checked and their key was
-*quiet*, with no operation open, in a known state:
+To bound memory and time, checked operations are discarded once their key has been *quiet* (no
+operation open) in a known state:
 
     p0  |-write 1-|    |-write 2-|  :              the state is 2, whatever came before
     p1     |-read 1-|               :   |- ...
 
-The state is known after a change that overlapped with no other one, and after a read that began when
-all changes had ended.  Operations of unknown outcome are kept, as they may take effect at any later
-time; this check even lets them take effect a second time.  So it finds no false violations, and the few
-that it misses are found when the whole history is checked.
+The state is known after an update that overlapped with no other update, and after a read that began
+when all updates had ended.  Indeterminate operations are kept, because they may take effect at any
+later time.  This check even allows them to take effect a second time.  It therefore never reports a
+false violation, and the few that it misses are found when the whole history is checked.
 """
 
 from __future__ import annotations
@@ -32,22 +33,24 @@ from splitbrain.history.history import freeze
 from splitbrain.history.op import NEMESIS, Op
 
 _UNLIMITED: Final = Budget(1e9, memory=lambda: 0)
-"""Steps bound each check, so that a repeated simulation stops at the same moment."""
+"""Each check is limited by steps instead of time, so that a simulation stops reproducibly."""
 
 _NEW_SHARE: Final = 0.01
-"""A key is checked again once more than this share of its operations are new: if it is never quiet,
-each check takes longer than the one before."""
+"""A key is checked again once more than this fraction of its operations are new.
+
+Without this limit, the checks of a key that is never quiet would keep getting slower.
+"""
 
 
 class _Key(msgspec.Struct):
-    """What is remembered of a key.
+    """The part of a key's history that is still needed.
 
     Attributes:
-        state: before the operations.
-        operations: each invocation and its completion, if there is one, by the invocation's index.
-        open: the indexes of open invocations, by process.
-        quiet_at: index of the last completion after which none was open.
-        ended_count: number of operations that have ended since the last check.
+        state: the state before the remembered operations.
+        operations: each invocation with its completion, if any, by the invocation's index.
+        open: the indexes of the open invocations, by process.
+        quiet_at: the index of the last completion after which no operation was open.
+        ended_count: the number of operations that have ended since the last check.
     """
 
     state: State
@@ -57,15 +60,15 @@ class _Key(msgspec.Struct):
     ended_count: int = 0
 
     def invocations(self) -> Iterator[tuple[Op, Op | None]]:
-        """As of a history."""
+        """Iterate over the operations, as ``History.invocations`` does."""
         return iter(self.operations.values())
 
 
 class OngoingCheck:
-    """Takes the events of a history in order, and finds out whether they are still linearizable.
+    """Receives the events of a history in order, and checks whether they are still linearizable.
 
     Args:
-        model: of the register family.
+        model: a model of the register family.
     """
 
     def __init__(self, model: Model) -> None:
@@ -74,7 +77,7 @@ class OngoingCheck:
         self._key_of: dict[int, _Key] = {}
 
     def add(self, op: Op) -> None:
-        """Take the next event of a client."""
+        """Add the next client event."""
         if op.type == "invoke":
             key = self._keys.setdefault(freeze(op.key), _Key(self._model.init()))
             self._key_of[op.process] = key
@@ -89,7 +92,7 @@ class OngoingCheck:
             key.quiet_at = op.index
 
     def broken_key(self) -> str | None:
-        """The first key whose operations have no linearization any more, as text."""
+        """Return a description of the first key that is no longer linearizable, or None."""
         for name, key in self._keys.items():
             if key.ended_count <= len(key.operations) * _NEW_SHARE:
                 continue
@@ -109,7 +112,7 @@ class OngoingCheck:
 
 
 def _forget(key: _Key, past: Sequence[Call]) -> None:
-    """Forget the calls before the key was last quiet, if its state is known there."""
+    """Discard the calls from before the key was last quiet, if its state at that point is known."""
     ended = [call for call in past if not call.crashed]
     changes = [call for call in ended if call.action[0] not in OBSERVING]
     last_change_end = max((call.end for call in changes), default=-1)

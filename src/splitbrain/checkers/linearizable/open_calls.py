@@ -1,7 +1,7 @@
-"""The calls of the register family that are open at one event: what they expect and what they offer.
+"""The register calls that are open at one event, and the values that they expect and produce.
 
-Each open call has a bit, which is reused when the call has ended, so that a set of open calls is a
-small integer.  Crashed calls stay open for ever and have none; they are counted by action instead.
+Each open call has a bit, which is reused after the call ends, so a set of open calls is a small
+integer.  Crashed calls stay open forever and have no bit.  They are counted by action instead.
 
     p0  |-write 1-------|       bit 1
     p1      |-read 1-|          bit 2       steps: read 1 ends; write 1 ends; read 2 ends
@@ -21,12 +21,12 @@ Value = Any
 
 
 class Step(NamedTuple):
-    """One end, and the begins since the previous one.
+    """The end of one call, and the calls that began since the previous end.
 
     Attributes:
-        new_calls: the completed calls that began, by bit.
+        new_calls: the calls that began and will complete, by bit.
         new_crashed: the crashed calls that began.
-        bit: of the call that ends.
+        bit: the bit of the call that ends.
     """
 
     new_calls: Mapping[int, Call]
@@ -36,7 +36,7 @@ class Step(NamedTuple):
 
 
 def steps_of(calls: Calls) -> list[Step]:
-    """All steps in order; calls that begin after the last end are left out, as nothing needs them."""
+    """Return all steps in order.  Calls that begin after the last end are irrelevant and omitted."""
     steps: list[Step] = []
     new_calls: dict[int, Call] = {}
     new_crashed: list[Call] = []
@@ -58,33 +58,35 @@ def steps_of(calls: Calls) -> list[Step]:
 
 
 class EqualCalls(NamedTuple):
-    """The open calls with one action that may change the state, as (bit, number), sorted by end."""
+    """The open calls that share a state-changing action, as (bit, number) pairs sorted by end."""
 
     action: Action
     calls: Sequence[tuple[int, int]]
 
 
 class OpenCalls:
-    """Masks of the open calls at one step.
+    """Bit masks of the calls that are open at one step.
 
     Attributes:
-        blind_writes: writes and appends.
-        overwrites: writes and cas.
-        observers: each "not v".
-        no_ops: value -> the calls that change nothing while the register has it: its reads and writes,
-            and each "not" another value; for other values use ``observers``.
-        reads: value -> its reads.
-        cas: value -> the cas that expect it.
-        mismatches: value -> each "not" that value.
-        sources: value -> the calls that can bring it.
-        last_chance: value -> its reads and cas that end before a further source of it begins.
+        blind_writes: the writes and appends.
+        overwrites: the writes and cas calls.
+        observers: the "not v" calls.
+        no_ops: for each value, the calls that change nothing while the register holds it.  These
+            are its reads and writes, and every "not" of another value.  For a value without an
+            entry, use ``observers``.
+        reads: for each value, its reads.
+        cas: for each value, the cas calls that expect it.
+        mismatches: for each value, the "not" calls of that value.
+        sources: for each value, the calls that can write it.
+        last_chance: for each value, its reads and cas calls that end before another source of it
+            begins.
         state_changes: all calls that may change the state.
     """
 
     def __init__(
         self, calls: Mapping[int, Call], last_sources: Mapping[int, int], event: int
     ) -> None:
-        """Takes the open calls by bit, ``last_sources`` of all calls, and the index of the event."""
+        """Compute the masks from the open calls (by bit), ``last_sources`` and the event's index."""
         self.blind_writes = self.appends = self.overwrites = self.observers = 0
         self.no_ops: dict[Value, int] = {}
         self.reads: dict[Value, int] = {}
@@ -135,7 +137,7 @@ def _add(masks: dict[Value, int], value: Value, bits: int) -> None:
 
 
 def begins_of_sources(calls: Calls) -> dict[Value, list[int]]:
-    """For each value, the begins of the writes and cas that can bring it, in order."""
+    """Return, for each value, the sorted begins of the writes and cas calls that can write it."""
     begins: dict[Value, list[int]] = {}
     for call in calls:
         kind, *values = call.action
@@ -145,7 +147,7 @@ def begins_of_sources(calls: Calls) -> dict[Value, list[int]]:
 
 
 def last_sources(calls: Calls, begins: Mapping[Value, Sequence[int]]) -> dict[int, int]:
-    """For each read and cas, the last of these begins before it ends; -1 if there is none."""
+    """Return, for each read and cas, the last of ``begins`` for its value before it ends, or -1."""
     last: dict[int, int] = {}
     for call in calls:
         if call.action[0] in ("read", "cas"):
@@ -158,16 +160,14 @@ def last_sources(calls: Calls, begins: Mapping[Value, Sequence[int]]) -> dict[in
 def complete_order(
     calls: Calls, model: Model, steps: Sequence[Step], changes: Mapping[int, Sequence[int]]
 ) -> tuple[int, ...]:
-    """The numbers of all completed calls, and of the crashed ones among ``changes``.
+    """Extend an order of the calls that changed the register to a full linearization.
 
-    ``changes`` has the numbers of the calls that took effect at each step, between its begins and its
-    end, in order.
+    ``changes`` holds, for each step, the numbers of the calls that took effect during it, in order.
+    The result contains the numbers of all completed calls, and of the crashed calls in ``changes``.
 
-    The result extends the order of the calls that changed the register to a linearization.
-
-    Reads take effect as soon as they fit.  The other writes were never observed: each stands just
-    before a write that replaced its value while it was open, or where the register had that value
-    already.
+    Reads take effect as soon as they match the state.  The remaining writes were never observed.
+    Each is placed just before a write that replaced its value while it was open, or at a point
+    where the register already held that value.
 
         p0  |-write 1-|
         p1     |-write 2-----|       changes: write 1, write 2

@@ -1,31 +1,32 @@
-"""The possible states of an object just before the first call without a linearization point ended.
+"""Find the states that an object can have just before the failing call ends.
 
     p0  |-write 1-|
     p1              |-write 2-|
     p2                |-write 3--------- ...      outcome unknown
     p3                           |-read 1-|       no linearization includes this read
 
-Before the end of the read the calls have linearizations, which leave 2 (write 1, write 2) or 3 (then
-write 3); the read can follow none of them.  ``possible_states`` finds the failing call, every state
-that a linearization of the calls before its end can leave, and one such order for each, its
-*witness*.
+The failing call is the first call without a linearization point.  In the example, the calls before
+the end of the read have linearizations that leave 2 (write 1, write 2) or 3 (followed by write 3),
+and the read can follow none of them.  ``possible_states`` finds the failing call, every state that
+a linearization of the earlier calls can leave, and one such order for each state, its *witness*.
 
-This is the search of ``jit`` without the rules that omit states: no wanted values, no merged orders
-of appends, no beam, and every crashed call takes part.  The rules that remain do not change the set
-of states:
+This is the search of ``jit`` without the rules that omit states.  It has no wanted values, no
+merged orders of appends and no beam, and every crashed call takes part.  The remaining rules do not
+change the set of states:
 
-- **Eager reads** change no state.
-- **Free writes.**  When a blind write takes effect, each other open one *may* have taken effect
-  just before, invisibly: its bit is in ``free``.  In a witness such a write stands just before the
-  one that hid it.
-- **Counted crashes**, **earliest end first**, and only undominated configurations (``dominance``).
+- **Eager reads** do not change the state.
+- **Free writes.**  When a blind write takes effect, every other open write *may* have taken effect
+  just before it, invisibly, and its bit is set in ``free``.  In a witness, such a write is placed
+  just before the one that hid it.
+- **Counted crashes**, **earliest end first** and **dominance** (see ``dominance``).
 
-Exponential in the number of concurrent cas and appends, so a budget bounds it.
+The search is exponential in the number of concurrent cas calls and appends, so it is limited by a
+budget.
 
     >>> from splitbrain.checkers.linearizable.model import make_model
     >>> model = make_model("cas-register")
     >>> why_not(model, 3, ("read", 5)), why_not(model, 3, ("cas", 2, 4))
-    ('read 5 needs the value 5; here it is 3', 'cas 2 to 4 needs the value 2; here it is 3')
+    ('read 5 needs the value 5, but it is 3', 'cas 2 to 4 needs the value 2, but it is 3')
 """
 
 from __future__ import annotations
@@ -42,15 +43,15 @@ from splitbrain.checkers.linearizable.prepare import Call, Calls, events_of
 from splitbrain.checkers.result_text import show
 
 CONFIGURATIONS_MAX: Final = 50_000
-"""The search stops as too large if one event has more configurations."""
+"""The search gives up if one event has more configurations than this."""
 
 
 class Possibility(NamedTuple):
     """A possible state of the object.
 
     Attributes:
-        order: the witness: numbers of all calls that had ended by then, and of the open calls that
-            must have taken effect.
+        order: the witness.  It holds the numbers of all calls that had ended, and of the open calls
+            that must have taken effect.
     """
 
     state: Any
@@ -61,11 +62,11 @@ class Possibilities(msgspec.Struct, frozen=True, kw_only=True):
     """The result of the search.
 
     Attributes:
-        failed: number of the first call without a linearization point; None if there is none or the
-            search stopped.
-        states: every possible state just before the end of that call, once.
-        left_out: numbers of earlier observations without a linearization point that were skipped.
-        why: ``time`` or ``size`` if the search stopped; else None.
+        failed: the number of the failing call, or None if there is none or the search gave up.
+        states: each distinct state that is possible just before the end of that call.
+        left_out: the numbers of earlier observations without a linearization point that were
+            skipped.
+        why: ``time`` or ``size`` if the search gave up, otherwise None.
     """
 
     failed: int | None = None
@@ -75,9 +76,10 @@ class Possibilities(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class _Path(NamedTuple):
-    """The last call on a path to a configuration, and the path before it.
+    """The last call on a path to a configuration, and the preceding path.
 
-    ``absorbed``: the call was free when it ended, so it stands just before the write that hid it.
+    ``absorbed`` means that the call was free when it ended, so it belongs just before the write
+    that hid it.
     """
 
     call: int
@@ -90,7 +92,7 @@ Reached = tuple[Key, int, _Path | None]
 
 
 class _BoundReached(Exception):
-    """A bound was reached; the argument says which."""
+    """Raised when the search reaches a limit.  The argument names the limit."""
 
 
 class _Configurations:
@@ -126,7 +128,7 @@ class _Search:
         self.configurations.insert((model.init(), 0, 0), 0, None, 0)
 
     def begin_call(self, call: Call) -> int:
-        """Process the begin of a call; returns its bit, 0 if the call is crashed."""
+        """Process the begin of a call.  Return its bit, or 0 for a crashed call."""
         if call.crashed:
             self.crashed.setdefault(call.action, []).append(call)
             return 0
@@ -143,7 +145,7 @@ class _Search:
         return bit
 
     def end_call(self, bit: int) -> bool:
-        """Process the end of a call; returns False if no configuration is left in which it is done."""
+        """Process the end of a call.  Return False if it cannot be done in any configuration."""
         ended, unfinished = _Configurations(self.counts), []
         for (state, done, free), used, path in self.configurations:
             if done & bit:
@@ -162,7 +164,7 @@ class _Search:
         return True
 
     def states(self) -> dict[Any, _Path | None]:
-        """Every state to which the open calls may lead, and a path to it."""
+        """Return every state to which the open calls can lead, with a path to it."""
         paths: dict[Any, _Path | None] = {}
         for (state, _, _), _, path in self._expand(
             self.configurations, 0, _Configurations(self.counts)
@@ -173,14 +175,17 @@ class _Search:
     def _expand(
         self, start: Iterable[Reached], ending_bit: int, ended: _Configurations
     ) -> list[Reached]:
-        """Configurations that open calls lead to; those with the ending call done go to ``ended``."""
+        """Return the configurations that open calls lead to.
+
+        Configurations in which the ending call is done are added to ``ended`` instead.
+        """
         visited = _Configurations(self.counts)
         reached = [
             configuration
             for configuration in start
             if visited.insert(*configuration, self.blind_writes)
         ]
-        for configuration in reached:  # which grows meanwhile
+        for configuration in reached:  # the list grows during the loop
             self.count_step(visited.frontier.size + ended.frontier.size)
             for (state, done, free), used, path in self._successors(*configuration):
                 if done & ending_bit:
@@ -191,7 +196,7 @@ class _Search:
         return reached
 
     def _successors(self, key: Key, used: int, path: _Path | None) -> list[Reached]:
-        """The configurations after one more call."""
+        """Return the configurations after one more call."""
         state, done, free = key
         tried_actions: set[Action] = set()
         drains: set[int] = set()
@@ -230,7 +235,7 @@ class _Search:
     def _insert(
         self, configurations: _Configurations, key: Key, used: int, path: _Path | None
     ) -> None:
-        """Keep a configuration with all reads done that fit its state."""
+        """Insert a configuration, after marking all reads that match its state as done."""
         state, done, free = key
         for bit, call in self.open.items():
             is_observation = not done & bit and call.action[0] in self.observing_kinds
@@ -253,10 +258,11 @@ def possible_states(
     """Find the first call without a linearization point, and every possible state before its end.
 
     Args:
-        calls: of one object; ``number`` is the place of each.
-        budget: bounds the time; CONFIGURATIONS_MAX bounds the memory.
-        about: numbers of the calls that a reader sees; None for all.  Other observations without a
-            linearization point are skipped: they change no state.
+        calls: the calls on one object, each at the position given by its ``number``.
+        budget: limits the time.  CONFIGURATIONS_MAX limits the memory.
+        about: the numbers of the calls that the report shows, or None for all.  Other observations
+            without a linearization point are skipped, which is safe because they do not change the
+            state.
     """
     search = _Search(calls, model, budget)
     numbers = range(len(calls)) if about is None else about
@@ -278,7 +284,7 @@ def possible_states(
                     failed=call.number, states=states, left_out=tuple(left_out)
                 )
             else:
-                del search.open[bits[call.number]]  # it is done in no configuration
+                del search.open[bits[call.number]]  # it is not done in any configuration
                 left_out.append(call.number)
     except _BoundReached as bound:
         return Possibilities(why=str(bound.args[0]))
@@ -288,9 +294,10 @@ def possible_states(
 
 
 def _order(path: _Path | None, calls: Calls) -> tuple[int, ...]:
-    """The calls of a path, where each hidden write stands just before the last write until its end.
+    """Return the calls of a path, placing each hidden write just before the last write before its end.
 
-    It was open when some write hid it, and is still open at every later one.
+    A hidden write was open when some write hid it, so it is still open at every later write up to
+    its end.
     """
     steps: list[_Path] = []
     while path is not None:
@@ -308,7 +315,7 @@ def _order(path: _Path | None, calls: Calls) -> tuple[int, ...]:
 
 
 def why_not(model: Model, state: Any, action: Action) -> str | None:
-    """Why ``action`` is impossible in ``state``; None if it is possible.
+    """Return why ``action`` is impossible in ``state``, or None if it is possible.
 
     >>> from splitbrain.checkers.linearizable.model import make_model
     >>> why_not(make_model("register"), 3, ("write", 5))
@@ -321,6 +328,6 @@ def why_not(model: Model, state: Any, action: Action) -> str | None:
     if action[0] == "not":
         old = show(action[1])
         return (
-            f"a failed cas from {old} needs another value than {old}; here it is {show(state)}"
+            f"a cas from {old} can fail only if the value is not {old}, but it is {show(state)}"
         )
-    return f"{text} needs the value {show(action[1])}; here it is {show(state)}"
+    return f"{text} needs the value {show(action[1])}, but it is {show(state)}"

@@ -1,13 +1,14 @@
-"""Turns events into calls: intervals of event indexes, each with an action.
+"""Turn events into calls: intervals of event indexes, each with an action.
 
-A call lasts from the index of its invocation to that of its completion.  Indexes, unlike times, are
-a total order: one call precedes another only if the harness recorded its end before the other's
-begin.  A call of unknown outcome ends at OPEN, after all events, and need not take effect.  Crashed
-reads, and failures that observed nothing, do not matter and are left out.
+A call lasts from the index of its invocation to the index of its completion.  Unlike times, indexes
+are totally ordered: one call precedes another only if the harness recorded its end before the
+other's begin.  A call whose outcome is unknown is called *crashed*.  It ends at OPEN, after all
+events, and need not take effect.  Crashed reads, and failures that observed nothing, are irrelevant
+and are omitted.
 
-A ``drain`` of a queue need not be atomic, so it becomes several calls with the same interval: a dequeue
-for each element, and one that found nothing.  They take effect in the order of their numbers.  A drain
-of unknown outcome becomes as many dequeues of unknown outcome as there are elements left.
+A ``drain`` of a queue need not be atomic, so it becomes several calls with the same interval: one
+dequeue for each element, and one that found the queue empty.  They take effect in the order of
+their numbers.  A crashed drain becomes one crashed dequeue for each remaining element.
 """
 
 from __future__ import annotations
@@ -27,17 +28,17 @@ from splitbrain.history.history import freeze
 from splitbrain.history.op import Op
 
 OPEN: Final = 1 << 62
-"""The end of a call of unknown outcome."""
+"""The end of a call whose outcome is unknown."""
 
 
 class Call(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     """One operation on one object.
 
     Attributes:
-        number: position among the calls of its key, ordered by ``begin``.
-        begin: index of the invocation.
-        end: index of the completion, or OPEN.
-        action: what it did, or would do.
+        number: the position among the calls of its key, which are ordered by ``begin``.
+        begin: the index of the invocation.
+        end: the index of the completion, or OPEN.
+        action: what the call did, or would do if it took effect.
         completion: the completion, if there is one.
     """
 
@@ -50,12 +51,12 @@ class Call(msgspec.Struct, frozen=True, kw_only=True, gc=False):
 
     @property
     def crashed(self) -> bool:
-        """Whether its outcome is unknown."""
+        """Whether the outcome of the call is unknown."""
         return self.end == OPEN
 
     @property
     def last(self) -> Op:
-        """Its last event."""
+        """The completion, or the invocation if there is no completion."""
         return self.completion or self.invoke
 
 
@@ -68,13 +69,13 @@ class Outcome(msgspec.Struct, frozen=True, kw_only=True):
 
     Attributes:
         order: if valid, the numbers of the calls in a linearization, if the engine has one.
-        needed: if valid, numbers of the crashed calls that must have taken effect.
-        blamed: if invalid, numbers of calls that are not linearizable together, if known.
-        failed_at: if invalid, number of the first call without a linearization point, if known.
+        needed: if valid, the numbers of the crashed calls that must have taken effect.
+        blamed: if invalid, the numbers of calls that are not linearizable together, if known.
+        failed_at: if invalid, the number of the first call without a linearization point, if known.
         states: if invalid, the possible states before ``failed_at``, if known.
-        reason: if invalid, what contradicts in a sentence, if the engine can tell.
-        explored: number of steps or configurations explored.
-        why: if unknown, which limit ended the search.
+        reason: if invalid, a sentence that describes the contradiction, if the engine has one.
+        explored: the number of steps or configurations explored.
+        why: if unknown, the limit that ended the search.
     """
 
     verdict: str
@@ -93,14 +94,14 @@ class Invocations(Protocol):
     """A history, or a part of one."""
 
     def invocations(self) -> Iterator[tuple[Op, Op | None]]:
-        """Each invocation of a client with its completion, if there is one, in order."""
+        """Iterate over the client invocations in order, each with its completion if there is one."""
 
 
 def calls_of(history: Invocations, model: Model) -> Calls:
-    """The calls of one key's history, ordered by invocation.
+    """Return the calls of one key's history, ordered by invocation.
 
     Raises:
-        RequestError: the model does not know a function, or a value has the wrong form.
+        RequestError: the model does not support a function, or a value has the wrong form.
     """
     calls: list[Call] = []
     action_of = model.action
@@ -132,7 +133,7 @@ def calls_of(history: Invocations, model: Model) -> Calls:
 def _with_drains(
     calls: list[Call], drains: Sequence[tuple[Op, Op | None]], queue: Any
 ) -> Calls:
-    """The calls together with those that the drains consist of."""
+    """Expand the drains into calls, and merge them with the other calls."""
 
     def step(invoke: Op, completion: Op | None, end: int, action: Action) -> Call:
         return Call(
@@ -148,7 +149,7 @@ def _with_drains(
         if completion is not None:
             actions = queue.drained(invoke, completion)
             calls += [step(invoke, completion, completion.index, action) for action in actions]
-    # The first drain of unknown outcome can take whatever a later one can.
+    # The first crashed drain can take everything that a later one could.
     unknown = next((d for d in drains if d[1] is None or d[1].type == "info"), None)
     if unknown is not None:
         count = queue.left_over([call.action for call in calls])
@@ -164,7 +165,7 @@ def renumbered(calls: Iterable[Call]) -> Calls:
 
 
 def drain_steps(calls: Calls) -> Iterator[tuple[Call, Call]]:
-    """The pairs of completed calls that follow each other within a drain."""
+    """Yield the pairs of consecutive completed calls within a drain."""
     return (
         (earlier, later)
         for earlier, later in pairwise(calls)
@@ -173,9 +174,9 @@ def drain_steps(calls: Calls) -> Iterator[tuple[Call, Call]]:
 
 
 def events_of(calls: Calls) -> Iterator[tuple[bool, Call]]:
-    """The begins (False) and ends (True) of calls in order, a begin first if both are at one index.
+    """Yield the begins (False) and ends (True) of calls in order, begins first at equal indexes.
 
-    An iterator, because a list would be larger than the calls.
+    This is an iterator because a list would be larger than the calls themselves.
     """
     ends: list[tuple[int, int, Call]] = []
     for call in calls:
@@ -189,13 +190,13 @@ def events_of(calls: Calls) -> Iterator[tuple[bool, Call]]:
 
 
 def soonest_ends(calls: Iterable[Call]) -> Calls:
-    """For each position, the call from there on that ends first."""
+    """Return, for each position, the call at or after it that ends first."""
     first_to_end = partial(min, key=lambda call: call.end)
     return list(accumulate(reversed(list(calls)), first_to_end))[::-1]
 
 
 def is_linearization(calls: Calls, order: Sequence[int], model: Model) -> bool:
-    """Whether ``order`` has every completed call, respects real time, and the model accepts it."""
+    """Return whether ``order`` is complete, respects real time, and is accepted by the model."""
     placed = set(order)
     is_incomplete = any(call.number not in placed and not call.crashed for call in calls)
     if is_incomplete or len(placed) != len(order):
@@ -217,10 +218,10 @@ def is_linearization(calls: Calls, order: Sequence[int], model: Model) -> bool:
 
 
 def accepts(model: Model, actions: Sequence[Action]) -> bool:
-    """Whether the actions are possible in this order, from the model's initial state.
+    """Return whether the actions are possible in this order, starting from the initial state.
 
-    A model's states are immutable, so each step of a queue copies all its elements.  To verify one
-    order no earlier state is needed, and a mutable container does the same work in O(1) a step.
+    A model's states are immutable, so each step of a queue copies all of its elements.  Verifying
+    one order needs no earlier states, so a mutable container can do the same work in O(1) per step.
     """
     if not actions:
         return True
@@ -231,7 +232,7 @@ def accepts(model: Model, actions: Sequence[Action]) -> bool:
 
 
 def steps_accept(model: Model, actions: Sequence[Action]) -> bool:
-    """The definition of ``accepts``."""
+    """Implement ``accepts`` directly with the model's ``step``."""
     state: State | None = model.init()
     for action in actions:
         state = model.step(state, action)
@@ -253,7 +254,11 @@ def _sequence_accepts(take: Callable[[deque[Any]], Any], actions: Sequence[Actio
 
 
 def _bag_accepts(actions: Sequence[Action]) -> bool:
-    """A known take returns the newest equal element, which leaves the oldest to unknown takes."""
+    """Replay an unordered queue.
+
+    A known take removes the newest equal element, which leaves the oldest for takes with unknown
+    results.
+    """
     puts: dict[Any, list[int]] = {}
     reserved: set[int] = set()
     for position, (_, element, result) in enumerate(actions):
@@ -293,4 +298,4 @@ _REPLAYS: Final[Mapping[str, Callable[[Sequence[Action]], bool]]] = {
     "unordered-queue": _bag_accepts,
     "set": _set_accepts,
 }
-"""By family, for a container that is empty at first."""
+"""Fast replay functions by model family, for containers that start empty."""

@@ -1,10 +1,10 @@
-"""The reference engine: tries every linear extension of the real-time order, with memoization.
+"""The reference engine, which tries every linear extension of the real-time order.
 
-A linearization is an order of calls that respects real time, has every completed call, and is
-accepted by the model.  The search appends one possible call after another, and remembers each pair
-(calls placed, state): two paths with the same calls and the same state have the same continuations.
-Exponential in the number of concurrent calls.  It is the oracle for all other engines, and serves
-``--engine reference``.
+A linearization is an order of calls that respects real time, contains every completed call, and is
+accepted by the model.  The search appends one possible call after another.  It memoizes each pair
+(calls placed, state), because two paths with the same calls and the same state have the same
+continuations.  Its cost is exponential in the number of concurrent calls.  It is the test oracle
+for all other engines, and is available as ``--engine reference``.
 
 Wing & Gong, *Testing and verifying concurrent objects* (1993); memoization by Lowe (2017).
 """
@@ -31,7 +31,7 @@ BYTES_PER_STATE = 400
 def check_reference(
     calls: Calls, model: Model, budget: Budget, steps_max: int | None = None
 ) -> Outcome:
-    """Decide by trying every order; ``steps_max`` bounds the number of pairs."""
+    """Decide the calls by trying every order.  ``steps_max`` limits the number of pairs."""
     ended_mask, predecessors = 0, []
     for is_end, call in events_of(calls):
         if is_end:

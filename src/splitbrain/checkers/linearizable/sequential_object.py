@@ -1,4 +1,4 @@
-"""The base class of custom models: a program of how the object behaves with a single client.
+"""The base class of custom models, which describe how an object behaves with a single client.
 
     >>> class TicketCounter(SequentialObject):
     ...     name = "ticket-counter"
@@ -11,9 +11,10 @@
     >>> counter.step(counter.init(), ("take", None, 1)), counter.step(7, ("take", None, 7))
     (1, None)
 
-:meth:`SequentialObject.apply` gives the next state and the result; a call that returned another one is
-impossible there.  Objects that may choose among several results, such as an unordered queue, override
-:meth:`SequentialObject.step` instead, which is told the result that was seen.
+:meth:`SequentialObject.apply` returns the next state and the result.  A call that returned a
+different result is impossible in that state.  Objects that can choose among several results, such
+as an unordered queue, override :meth:`SequentialObject.step` instead, which receives the observed
+result.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ from splitbrain.history.op import Op
 
 
 class _Any:
-    """Any result will do."""
+    """A result that matches any other."""
 
     __slots__ = ()
 
@@ -46,19 +47,20 @@ class _Any:
 
 
 ANY: Final = _Any()
-"""The result of a call whose outcome is unknown; from ``apply``: a result that says nothing."""
+"""The result of an indeterminate call.  ``apply`` can also return it to accept any result."""
 
 
 class SequentialObject:
-    """A model of an object; actions are ``(f, value, result)``, all of them hashable.
+    """A model of an object.  Its actions are hashable tuples ``(f, value, result)``.
 
     Attributes:
-        functions: the operations that it has; empty: ``apply`` decides.
-        observing: those of them that change nothing.
-        initial: the state before any operation; hashable.
-        ordered_by: the field of completions by which servers tell the order, such as ``revision``.
-        family: which fast algorithms know its actions; None: the general search decides.  Models of
-            plug-ins do not inherit it.
+        functions: the operations that the object supports.  If it is empty, ``apply`` decides.
+        observing: the operations that do not change the state.
+        initial: the hashable state before the first operation.
+        ordered_by: the field of completions in which the server reports the order, such as
+            ``revision``.
+        family: selects the fast algorithms that support the model's actions.  With None, the
+            general search is used.  Custom models do not inherit it.
     """
 
     name: str = "object"
@@ -70,35 +72,35 @@ class SequentialObject:
     _swaps_values = False
 
     def __init__(self, *, initial: Any = None) -> None:
-        """``initial``: another first state than that of the class."""
+        """Create the model.  ``initial`` overrides the initial state of the class."""
         if initial is not None:
             self.initial = _with_keys_like(initial, self.initial)
 
     def as_value(self, value: Any) -> Any:
-        """A value of a history in the hashable form in which this model receives it."""
+        """Convert a value from a history to the hashable form that this model receives."""
         if value is None or type(value) is int or type(value) is str:
             return value
         return plain_value(value) if self.has_plain_values() else freeze(value)
 
     def has_plain_values(self) -> bool:
-        """Whether this model receives plain values; see ``plain_value``."""
+        """Return whether this model receives plain values.  See ``plain_value``."""
         model: type = type(self)
         return takes_plain_values(model) != self._swaps_values
 
     def apply(self, state: Any, f: str, value: Any) -> tuple[Any, Any] | None:
-        """The next state and the result of an operation; None: it cannot happen in this state.
+        """Return the next state and the result of an operation, or None if it is impossible.
 
-        Lists arrive as tuples, and maps as dictionaries that cannot be changed.
+        Lists arrive as tuples, and maps as immutable dictionaries.
         """
-        raise NotImplementedError(f"model {self.name}: override apply, or step")
+        raise NotImplementedError(f"model {self.name} must override apply or step")
 
     def init(self) -> State:
-        """The initial state."""
+        """Return the initial state."""
         state: State = NIL if self.initial is None else self.as_value(self.initial)
         return state
 
     def step(self, state: State, action: Action) -> State | None:
-        """The state after an action, or None if it is impossible."""
+        """Return the state after an action, or None if the action is impossible."""
         f, value, observed = action
         transition = self.apply(None if state is NIL else state, f, value)
         is_failed_cas = f == "cas" and (observed is False or observed is Frozen.FALSE)
@@ -106,7 +108,8 @@ class SequentialObject:
             return state if is_failed_cas else None
         if type(transition) is not tuple or len(transition) != 2:
             raise TypeError(
-                f"apply returned {transition!r}, not (state, result), nor None for what cannot happen"
+                f"apply returned {transition!r}; expected (state, result), or None if the "
+                "operation is impossible"
             )
         new_state, result = transition
         if type(new_state) is dict:
@@ -130,7 +133,7 @@ class SequentialObject:
         return is_same_result(result, observed.get("value"))
 
     def action(self, invoke: Op, completion: Op | None) -> Action | None:
-        """What a call did; None if it failed, or its outcome is unknown and it would change nothing."""
+        """Return the action of a call, or None if it failed or is an indeterminate observation."""
         if self.functions and invoke.f not in self.functions:
             raise unknown_function(invoke, f"model {self.name}", self.functions)
         if completion is not None and completion.type == "fail":
@@ -142,11 +145,11 @@ class SequentialObject:
         )
 
     def split(self, history: History) -> Mapping[Any, History]:
-        """Each key is an object of its own."""
+        """Split the history by key, because each key is a separate object."""
         return history.by_key()
 
     def describe(self, action: Action) -> str:
-        """``enqueue 3``, ``dequeue -> 3``."""
+        """Describe an action, such as ``enqueue 3`` or ``dequeue -> 3``."""
         f, value, result = freeze(action)
         argument = "" if value is None else f" {show(value)}"
         shows_nothing = result is ANY or (value is not None and result == value)
@@ -154,7 +157,7 @@ class SequentialObject:
 
 
 def _with_keys_like(value: Any, example: Any) -> Any:
-    """The value with numbers as keys where the example has them, because JSON has only text keys."""
+    """Convert map keys to integers wherever the example has them, because JSON keys are strings."""
     if not isinstance(value, Mapping) or not isinstance(example, Mapping) or not example:
         return value
     is_numeric = all(type(key) is int for key in example)
@@ -168,18 +171,20 @@ def _with_keys_like(value: Any, example: Any) -> Any:
 
 
 class BundledObject(SequentialObject):
-    """The checker does not call ``for_file`` or ``observes`` of a custom subclass.
+    """The base class of the bundled object models.
 
-    A subclass may give a meaning to values that its base class would reject.
+    The checker does not call ``for_file`` or ``observes`` on a custom subclass, because a subclass
+    may give a meaning to values that its base class would reject.
 
     Attributes:
-        versions_all_calls: for ``--order``, the version of a call counts even if it returns a result.
+        versions_all_calls: whether ``--order`` uses the version of a call even if it returns a
+            result.
     """
 
     versions_all_calls = False
 
     def for_file(self, history: History) -> BundledObject:
-        """The model that uses every value of a history file.
+        """Return a model that uses every value in a history file.
 
         Raises:
             BadOperation: a value would be ignored.
@@ -187,20 +192,21 @@ class BundledObject(SequentialObject):
         raise NotImplementedError
 
     def observes(self, action: Action) -> bool:
-        """Whether a completed call with this action depends on the state."""
+        """Return whether a completed call with this action depends on the state."""
         return action[2] is not ANY
 
     def initial_elements(self) -> tuple[Any, ...]:
-        """The initial state of a container."""
+        """Return the initial elements of a container."""
         elements = self.initial
         if isinstance(elements, Mapping | str) or not hasattr(elements, "__iter__"):
             raise self.bad_initial("a list of elements")
         return tuple(map(self.as_value, elements))
 
     def bad_initial(self, expected: str) -> RequestError:
-        """The error for an initial state of the wrong type."""
+        """Return the error for an initial state of the wrong type."""
         return RequestError(
-            f"the first state of {self.name} (--initial) is {expected}, not {excerpt(self.initial)}"
+            f"invalid value {excerpt(self.initial)} for --initial: the {self.name} model "
+            f"expects {expected}"
         )
 
 
@@ -208,7 +214,7 @@ class BundledObject(SequentialObject):
 
 
 class PlainMap(dict[Any, Any]):
-    """A dictionary that is hashable and cannot be changed."""
+    """A hashable, immutable dictionary."""
 
     @cached_property
     def _comparable(self) -> tuple[Any, ...]:
@@ -242,29 +248,31 @@ class PlainMap(dict[Any, Any]):
         return self[key] if key in self else default  # noqa: SIM401 (this is get)
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return dict, (dict(self),)  # a copy is made to be changed
+        return dict, (dict(self),)  # callers copy a map in order to change it
 
     def _immutable(self, *_arguments: Any, **_keywords: Any) -> NoReturn:
-        raise TypeError("a model must not change a map in place; change a copy, dict(value)")
+        raise TypeError(
+            "a model must not modify a map in place. Modify a copy, made with dict(value)"
+        )
 
     __setitem__ = __delitem__ = __ior__ = _immutable
     clear = pop = popitem = setdefault = update = _immutable
 
 
 def plain_value(value: Any) -> Any:
-    """The value with tuples for lists, frozensets for sets, and a PlainMap for each map.
+    """Convert lists to tuples, sets to frozensets, and maps to ``PlainMap``.
 
     >>> value = plain_value({"open": False, "accounts": {0: [1, 2]}})
     >>> value["open"], value["accounts"][0], value["accounts"]["0"]
     (False, (1, 2), (1, 2))
 
-    JSON has only text keys, so the same history may have the key 0 in memory or in EDN, and "0" in a
-    run directory.  Lookups and comparisons accept both, which keeps the verdict independent of the
-    format.
+    JSON keys are always strings, so the same history may have the key 0 in memory or in EDN, and
+    "0" in a run directory.  Lookups and comparisons accept both, which keeps the verdict
+    independent of the format.
 
-    Bundled models use ``freeze`` instead, which represents booleans and maps by markers.  Custom models
-    used to receive those values too.  A model whose code refers to the markers still does.  If a model
-    raises an exception on one form, ``model_contract`` tries the other.
+    Bundled models use ``freeze`` instead, which represents booleans and maps by markers.  For
+    compatibility, so does a custom model whose code refers to those markers.  If a model raises an
+    exception on one form, ``model_contract`` tries the other.
     """
     if type(value) in (list, tuple):
         return tuple([plain_value(item) for item in value])
@@ -281,7 +289,7 @@ def plain_value(value: Any) -> Any:
 
 
 def is_same_result(result: Any, observed: Any) -> bool:
-    """Whether a model's result is the observed one.  A file can only write a set as a list."""
+    """Return whether a model's result equals the observed one.  Files represent sets as lists."""
     if isinstance(result, set | frozenset) and isinstance(observed, tuple):
         elements = frozenset(map(_comparable, observed))
         return len(elements) == len(observed) and elements == _comparable(result)
@@ -296,7 +304,7 @@ def is_same_result(result: Any, observed: Any) -> bool:
 
 
 def _comparable(value: Any) -> Any:
-    """As ``freeze``, with all keys of maps as text."""
+    """Freeze a value like ``freeze``, but convert all map keys to strings."""
     if isinstance(value, Mapping):
         return (value if isinstance(value, PlainMap) else PlainMap(value))._comparable
     if isinstance(value, list | tuple):
@@ -309,19 +317,19 @@ def _comparable(value: Any) -> Any:
 def _key_text(key: Any) -> str:
     try:
         return key if isinstance(key, str) else edn_text(key)
-    except TypeError:  # an object of the model's own
+    except TypeError:  # an object that the model defines
         return repr(key)
 
 
 def custom_classes(model: type) -> list[type]:
-    """The classes of a model that are not splitbrain's."""
+    """Return the classes in a model's hierarchy that are not part of splitbrain."""
     return [
         base for base in model.__mro__[:-1] if not base.__module__.startswith("splitbrain.")
     ]
 
 
 def reads_values(model: type) -> bool:
-    """Whether custom code reads a model's values, and no engine of a family does."""
+    """Return whether a model's values are read by custom code, and not by a family's engine."""
     names = {name for base in custom_classes(model) for name in vars(base)}
     has_family = vars(model).get("family") is not None
     return not has_family and not names.isdisjoint(("apply", "step", "action", "init"))
@@ -329,13 +337,13 @@ def reads_values(model: type) -> bool:
 
 @cache
 def takes_plain_values(model: type) -> bool:
-    """Whether custom code reads a model's values, and does not expect markers."""
+    """Return whether a model's values are read by custom code that does not expect markers."""
     members = [member for base in custom_classes(model) for member in vars(base).values()]
     return reads_values(model) and not _refers_to_markers(members, set())
 
 
 def _refers_to_markers(thing: Any, visited: set[int]) -> bool:
-    """Whether a marker is reachable from a constant, or from a custom function by its global names."""
+    """Return whether a constant, or a custom function through its globals, refers to a marker."""
     if thing is Frozen or isinstance(thing, Frozen):
         return True
     if id(thing) in visited:
@@ -355,7 +363,7 @@ def _refers_to_markers(thing: Any, visited: set[int]) -> bool:
             if "Frozen" in code.co_names or _compares_marker_text(code):
                 return True
             parts += [thing.__globals__.get(name) for name in code.co_names]
-        with suppress(ValueError):  # a variable of the closure has no value yet
+        with suppress(ValueError):  # a closure variable has no value yet
             parts += [cell.cell_contents for cell in thing.__closure__ or ()]
     elif callable(thing) and hasattr(thing, "__wrapped__"):
         parts = [thing.__wrapped__]
@@ -363,7 +371,7 @@ def _refers_to_markers(thing: Any, visited: set[int]) -> bool:
 
 
 def _compares_marker_text(code: CodeType) -> bool:
-    """Whether the code has a test such as ``str(value) == "true"``, which no boolean passes."""
+    """Return whether the code has a test like ``str(value) == "true"``, which no boolean passes."""
     if {"str", "repr"}.isdisjoint(code.co_names) or "lower" in code.co_names:
         return False
     instructions = list(dis.get_instructions(code))

@@ -1,9 +1,9 @@
-"""Histories whose verdict is known by construction: for tests and benchmarks.
+"""Generate histories whose verdict is known by construction, for tests and benchmarks.
 
-Processes use an atomic object in memory.  Each operation begins, takes effect and ends, in that
-order, while the steps of different processes are shuffled: so every such history is linearizable.
-Some operations have an unknown outcome: they take effect before their end, long after it, or never.
-Some fail without effect.
+Processes operate on an atomic object in memory.  Each operation begins, takes effect and ends in
+that order, while the steps of different processes are interleaved at random, so every such history
+is linearizable.  Some operations have an unknown outcome, and take effect before their end, long
+after it, or never.  Others fail without effect.
 
     >>> from splitbrain.env.random import Random
     >>> history = synthetic(Random(1).stream("demo"), Shape(calls=3, processes=2))
@@ -28,19 +28,20 @@ REVISION: Final = "revision"
 
 
 class Shape(msgspec.Struct, frozen=True, kw_only=True):
-    """What a synthetic history looks like.
+    """The parameters of a synthetic history.
 
     Attributes:
-        calls: number of operations.
-        processes: number of concurrent processes.
-        keys: number of independent keys.
-        functions: of a kv model, repeated for more weight.
-        values: number of distinct values written; 0 for a new one each time.
-        crash: share of operations whose outcome stays unknown.
-        refuse: share of operations that fail.
+        calls: the number of operations.
+        processes: the number of concurrent processes.
+        keys: the number of independent keys.
+        functions: the functions of the kv model to call.  Repeat one to make it more frequent.
+        values: the number of distinct values to write, or 0 to write a new one each time.
+        crash: the fraction of operations whose outcome stays unknown.
+        refuse: the fraction of operations that fail.
         observe: whether a failed cas returns the value that it saw.
-        revisions: whether answers carry the number of changes so far, of all keys, in ``ext``.
-        step_ns: time between events.
+        revisions: whether responses carry, in ``ext``, the number of updates so far across all
+            keys.
+        step_ns: the time between events.
     """
 
     calls: int = 100
@@ -103,16 +104,16 @@ def synthetic(stream: Stream, shape: Shape) -> History:
 
 
 NextOperation = Callable[[int, int], tuple[str, Any]]
-"""Gives the function and argument of an operation by its number and client."""
+"""Returns the function and argument of an operation, given its number and its client."""
 
 
 def synthetic_object(
     stream: Stream, model: SequentialObject, next_operation: NextOperation, shape: Shape
 ) -> History:
-    """A linearizable history of any object; ends when the last operation has begun.
+    """Generate a linearizable history of any object.  It ends when the last operation has begun.
 
-    Of ``shape`` only calls, processes, crash and step_ns count.  What is impossible waits until it is
-    possible.
+    Only the fields calls, processes, crash and step_ns of ``shape`` are used.  An operation that is
+    impossible in the current state waits until it becomes possible.
     """
     state, begun_count = model.init(), 0
     ops: list[Op] = []
@@ -157,7 +158,7 @@ def _container_operations(put: str, take: str) -> Callable[[Stream], NextOperati
 
 
 def _set_operations(stream: Stream) -> NextOperation:
-    """Each element is added once, and maybe removed."""
+    """Add each element once, and possibly remove it."""
 
     def next_operation(number: int, client: int) -> tuple[str, Any]:
         if number % 5 == 0:
@@ -170,7 +171,7 @@ def _set_operations(stream: Stream) -> NextOperation:
 
 
 def _lock_operations(stream: Stream) -> NextOperation:
-    """Each client acquires and releases, by its name."""
+    """Let each client alternately acquire and release the lock under its own name."""
     is_holder: dict[int, bool] = {}
 
     def next_operation(number: int, client: int) -> tuple[str, Any]:
@@ -188,13 +189,13 @@ DISTINCT: Final[Mapping[str, Callable[[Stream], NextOperation]]] = {
     "lock": _lock_operations,
     "mutex": _lock_operations,
 }
-"""What clients may ask of some models so that no element is put in twice."""
+"""Operation generators, by model, that never insert an element twice."""
 
 
 def broken(stream: Stream, history: History) -> History:
-    """The same history, but one ok read returns the value of another write.
+    """Return the history with the result of one successful read replaced by another value.
 
-    Often that is not linearizable, but it may be.
+    The new history is often not linearizable, but it can be.
     """
     reads = [op.index for op in history if op.type == "ok" and op.f == "read"]
     values = sorted({op.value for op in history if op.f == "write"}, key=repr)
@@ -233,7 +234,7 @@ def _fate(stream: Stream, shape: Shape) -> str:
 
 
 def _take_effect(operation: _Running, model: Any, states: dict[Any, Any], shape: Shape) -> Op:
-    """Apply the operation to the object, if its fate allows; returns the later completion."""
+    """Apply the operation to the object if its fate allows, and return its eventual completion."""
     invoke, replace = operation.invoke, msgspec.structs.replace
     unknown: Op = replace(invoke, type="info", error="timeout")
     if operation.fate in ("crash-before", "crash-late"):

@@ -1,18 +1,20 @@
-"""Uses the order that a server reports, by a revision, an offset or a version in its replies.
+"""Use the order that a server reports as a revision, offset or version in its responses.
 
-Operations whose replies have such a version take effect in the order of the versions; those with the
-same version in any order, and those without one wherever they fit.  So only the latter need a search,
-and a long history whose writes have versions is decided in linear time, however many clients overlap.
+Operations whose responses have a version take effect in version order.  Those with equal versions
+can take effect in any order, and those without one wherever they fit.  Only these need a search, so
+a long history whose writes have versions is decided in linear time, however many clients overlap.
 
 An order that fits proves that the operations are linearizable.  If there is none, the versions
-contradict the operations:
+contradict the operations in one of these ways:
 
-- one had ended before another began, and has the higher version; or
-- the results do not fit the order, as if a read at version 7 returned what version 6 had replaced; or
-- two changes have the same version.
+- An operation ended before another began, but has the higher version.
+- The results do not fit the order.  For example, a read at version 7 returned a value that version
+  6
+  had replaced.
+- Two updates have the same version.
 
-Then the server reported a wrong order, or the operations are not linearizable in any order: the checker
-finds out which.  Versions are compared within a key.
+In that case either the server reported a wrong order, or the operations are not linearizable in any
+order.  The checker determines which.  Versions are compared only within a key.
 """
 
 from __future__ import annotations
@@ -44,14 +46,14 @@ from splitbrain.history.history import Frozen, History
 from splitbrain.history.op import Op
 
 Version = tuple[int | float, ...]
-"""A version may have several numbers, such as a term and an index."""
+"""A version may consist of several numbers, such as a term and an index."""
 
 
 def versions_of(calls: Calls, model: Model, field: str) -> dict[int, Version]:
-    """The versions of the completed calls that have one, by number.
+    """Return the versions of the completed calls that have one, by call number.
 
     Raises:
-        BadOperation: a version is no number, and no list of numbers.
+        BadOperation: a version is neither a number nor a list of numbers.
     """
     all_versioned = getattr(model, "ordered_by", None) == field and model.family != "register"
     return {
@@ -65,10 +67,10 @@ def versions_of(calls: Calls, model: Model, field: str) -> dict[int, Version]:
 
 
 def _has_own_version(call: Call, model: Model) -> bool:
-    """Whether the version in a response is that of the whole object when the call took effect.
+    """Return whether a response has the version of the whole object when the call took effect.
 
-    An element that a call returns may instead have the version with which it was put there, long
-    before.  An absent value may have none.
+    A returned element may instead carry the version at which it was inserted, long before.  An
+    absent value may have no version.
     """
     action = call.action
     if model.family == "register":
@@ -79,7 +81,8 @@ def _has_own_version(call: Call, model: Model) -> bool:
     if getattr(model, "versions_all_calls", False) or action[-1] is ANY:
         return True
     assert call.completion is not None
-    # Of a custom model, a change with an argument that returns nothing; not a take that found nothing.
+    # For a custom model, accept an update that has an argument and returns nothing, but not a take
+    # that found nothing.
     return (
         len(action) > 1
         and action[1] is not None
@@ -90,17 +93,17 @@ def _has_own_version(call: Call, model: Model) -> bool:
 
 
 def has_version(completion: Op, field: str) -> bool:
-    """Whether the field is in ``ext``, or in a value that is a map."""
+    """Return whether the field is in ``ext``, or in a value that is a map."""
     if completion.ext is not None and field in completion.ext:
         return True
     return isinstance(completion.value, dict) and field in completion.value
 
 
 def without_versions(history: History, field: str) -> History:
-    """The history with the versions in ``ext`` instead of in the values of responses.
+    """Return the history with the versions moved from the values of responses to ``ext``.
 
-    That is, with 3 instead of ``{"value": 3, "revision": 7}``.  If requests write maps that have the
-    field themselves, other maps with it are data, and stay as they are.
+    For example, ``{"value": 3, "revision": 7}`` becomes 3.  If requests write maps that contain the
+    field themselves, other maps with that field are data and are left unchanged.
     """
     holders = [op for op in history if isinstance(op.value, dict) and field in op.value]
     is_data = any(op.type == "invoke" for op in holders)
@@ -129,13 +132,15 @@ def _version(completion: Op, field: str) -> Version:
     if type(value) is int:
         return (value,)
     parts = value if isinstance(value, list | tuple) else [value]
-    # JSON made from protobuf has large numbers as text.
+    # JSON converted from protobuf represents large numbers as strings.
     parts = [
         int(part) if isinstance(part, str) and part.isdecimal() else part for part in parts
     ]
     if not parts or any(type(part) not in (int, float) for part in parts):
         raise BadOperation(
-            completion, f"{field} is {value!r}; only numbers, and lists of them, give an order"
+            completion,
+            f"{field} must be a number or a list of numbers to define an order, but it is "
+            f"{value!r}",
         )
     return tuple(parts)
 
@@ -143,10 +148,10 @@ def _version(completion: Op, field: str) -> Version:
 def check_versions(
     calls: Calls, model: Model, versions: Mapping[int, Version], budget: Budget
 ) -> Outcome:
-    """Whether the calls have a linearization in the order of their versions.
+    """Decide whether the calls have a linearization in version order.
 
-    If not, ``blamed`` are two calls whose versions contradict real time, or the first call that no such
-    linearization includes.
+    If not, ``blamed`` holds two calls whose versions contradict real time, or the first call that
+    no such linearization includes.
     """
     newest: Call | None = None
     for is_end, call in events_of(calls):
@@ -166,9 +171,9 @@ def check_versions(
 def check_growth(
     calls: Calls, model: Model, versions: Mapping[int, Version], budget: Budget
 ) -> Outcome:
-    """As ``check_versions``, and no two calls that change the state have the same version.
+    """Run ``check_versions``, and also require that no two state changes have the same version.
 
-    If two do, ``blamed`` are those.
+    If two do, ``blamed`` holds those calls.
     """
     kinds = observing_kinds(model)
     first_with: dict[tuple[Version, bool], Call] = {}
@@ -205,7 +210,7 @@ def check_growth(
 
 
 class _Growing:
-    """A model that also remembers the version of the last change; actions carry their version."""
+    """A model that also remembers the version of the last change.  Actions carry their version."""
 
     family = None
 
@@ -228,7 +233,7 @@ class _Growing:
 def ascends(
     order: Sequence[int], versions: Mapping[int, Version], calls: Calls, model: Model
 ) -> bool:
-    """Whether an order of calls has ascending versions, and a new one for each possible change."""
+    """Return whether an order has ascending versions, and a new one for each possible change."""
     kinds = observing_kinds(model)
     versioned = [number for number in order if number in versions]
     changes = [versions[number] for number in versioned if calls[number].action[0] not in kinds]
@@ -245,7 +250,7 @@ def version_anomaly(
     blamed: Sequence[int],
     field: str,
 ) -> Anomaly:
-    """The anomaly of calls that are not linearizable in the order of their versions."""
+    """Create the anomaly for calls that are not linearizable in version order."""
 
     def version_step(call: Call) -> Step:
         version = versions.get(call.number)

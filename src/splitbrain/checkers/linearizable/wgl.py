@@ -1,24 +1,28 @@
-"""The search of Wing, Gong and Lowe, for any model, with cache entries as small as the concurrency.
+"""The Wing, Gong and Lowe search for any model, with cache entries as small as the concurrency.
 
-A depth-first search for a linearization: it places one call after another, caches every pair (set of
-placed calls, state), and backtracks from one that it has visited.  Three changes make it practical:
+This is a depth-first search for a linearization.  It places one call after another, caches every
+pair (set of placed calls, state), and backtracks when it reaches a pair that it has already
+visited.  Three changes make it practical:
 
-- **Window.**  All completed calls before the first unplaced one are placed, so a set is the position
-  of that call and a few bits after it, not one bit per call of the history: O(concurrency) memory for
-  an entry.
+- **Window.**  All completed calls before the first unplaced one are placed.  A set is therefore
+  stored
+  as the position of that call plus a few bits after it, instead of one bit for every call in the
+  history.  An entry needs O(concurrency) memory.
 - **Counted crashes.**  Crashed calls with equal actions are interchangeable, so the set only counts
   how many of each action are placed.  An entry is skipped if an earlier one with the same set and
-  state used no more of any.
-- **Step table.**  Each step of the model is computed once.
+  state used no more calls of any action.
+- **Step table.**  Each step of the model is computed only once.
 
-A call that changes nothing, such as a read, is placed as soon as it is possible, without a branch:
-placing it later is never easier.  A model may postpone crashed calls by ``is_needed_now``.
+A call that changes nothing, such as a read, is placed as soon as it is possible and without
+branching, because placing it later is never easier.  A model can postpone crashed calls with
+``is_needed_now``.
 
-Calls of one client may overlap if its clock was too coarse (``coarse_clocks``), or if they are the
-steps of a drain.  They are still placed in their order.
+The calls of one client can overlap if its clock was too coarse (``coarse_clocks``), or if they are
+the steps of a drain.  They are still placed in their original order.
 
-Sound and complete for every model within the budget.  Worst case exponential in the concurrency.
-Wing & Gong 1993; Lowe, *Testing for linearizability*, Concurrency and Computation 29(4), 2017.
+Within the budget, the search is sound and complete for every model.  Its worst case is exponential
+in the concurrency.  See Wing & Gong 1993, and Lowe, *Testing for linearizability*, Concurrency and
+Computation 29(4), 2017.
 """
 
 from __future__ import annotations
@@ -39,10 +43,10 @@ BYTES_PER_ENTRY = 300
 """An upper estimate of the memory for one entry."""
 
 STEPS_PER_BUDGET_CHECK = 64
-"""Number of steps between two checks of the budget."""
+"""The number of steps between budget checks."""
 
 Node = tuple[int, int, State, int]
-"""First unplaced completed call, placed bits after it, state, counts of crashed actions."""
+"""The first unplaced completed call, the placed bits after it, the state, and the crash counts."""
 
 
 class _Search:
@@ -65,7 +69,7 @@ class _Search:
         self.versions_before = list(accumulate(versioned, initial=0)) if versions else []
 
     def window(self, node: Node) -> tuple[list[int], int]:
-        """The completed calls that may come next, and the earliest end of all unplaced ones."""
+        """Return the completed calls that may come next, and the earliest end of any unplaced call."""
         base, bits, _, _ = node
         horizon = OPEN
         unplaced: list[int] = []
@@ -93,7 +97,7 @@ class _Search:
         return ready, horizon
 
     def next_version(self, base: int, bits: int) -> Any:
-        """The lowest version of the unplaced calls; None if none of them has one."""
+        """Return the lowest version of the unplaced calls, or None if none of them has a version."""
         placed = self.versions_before[base]
         for position in range(base + 1, base + 1 + bits.bit_length()):
             if bits >> (position - base - 1) & 1 and self.versions[position] is not None:
@@ -110,7 +114,7 @@ class _Search:
         return base, bits >> 1, state, used
 
     def successors(self, node: Node) -> Iterator[tuple[Node, int]]:
-        """The next nodes, each with the number of the call that leads to it, best first."""
+        """Yield the next nodes, best first, each with the number of the call that leads to it."""
         _, _, state, used = node
         ready, horizon = self.window(node)
         for position in ready:
@@ -136,7 +140,7 @@ class _Search:
 
 
 def _overlapping_predecessors(completed: list[Call]) -> dict[int, int]:
-    """For each call that overlaps with its client's previous one, the position of that one."""
+    """Map each call that overlaps with its client's previous call to the position of that call."""
     predecessors: dict[int, int] = {}
     last_of_client: dict[int, int] = {}
     for position, call in enumerate(completed):
@@ -155,10 +159,11 @@ def check_wgl(
     *,
     versions: Mapping[int, Any] = MappingProxyType({}),
 ) -> Outcome:
-    """Decide by depth-first search.
+    """Decide the calls by depth-first search.
 
-    ``steps_max`` bounds the number of steps.  With ``versions`` of completed calls, by number, only the
-    linearizations count in which these ascend; ``blamed`` is then the first call that none includes.
+    ``steps_max`` limits the number of steps.  If ``versions`` maps the numbers of completed calls
+    to versions, only linearizations in version order count.  ``blamed`` is then the first call that
+    none of them includes.
     """
     search = _Search(calls, model, versions)
     goal = len(search.completed)

@@ -1,4 +1,4 @@
-"""A witness: one order of a key's operations that explains all results.
+"""Find a witness: one order of a key's operations that explains all results.
 
     {"key": "x",
      "order": [[0, "write 1"], [2, "write 4"], [5, "read 4"]],
@@ -6,12 +6,12 @@
                     "begin_ns": 31, "end_ns": 34, "outcome": "info", "error": "timeout",
                     "needed": true}]}
 
-``order`` has the index of each invocation.  Of the operations of unknown outcome it has only those on
-which a later result depends, and ``uncertain`` lists them.  If one is ``needed``, no other order can do
-without it: the history is valid only if it took effect.
+``order`` identifies each operation by the index of its invocation.  It includes an indeterminate
+operation only if a later result depends on it, and ``uncertain`` lists those operations.  If one is
+``needed``, every order requires it, so the history is valid only if it took effect.
 
-Some engines decide without an order.  Then one is made here.  Every order is verified before it is
-shown.
+Some engines reach a verdict without constructing an order, in which case this module constructs
+one.  Every order is verified before it is shown.
 """
 
 from __future__ import annotations
@@ -30,19 +30,22 @@ from splitbrain.checkers.linearizable.zones import zones_apply
 from splitbrain.checkers.verdict import INVALID
 
 UNCERTAIN_TRIED_MAX: Final = 20
-"""The most operations of unknown outcome that are tested: does every order need them?"""
+"""The maximum number of indeterminate operations that are tested for being needed in every order."""
 TRIED_STEPS: Final = 2_000
 CONTAINER_CALLS_MAX: Final = 500
-"""A longer order of a container is shown as its engine made it, with the few calls of unknown outcome
-that the engine used: testing one of them copies the container at each later call."""
+"""A container's order is not minimized if it has more calls than this.
+
+Testing one indeterminate call copies the container at every later call.  The order is shown as the
+engine built it, with the few indeterminate calls that the engine used.
+"""
 
 
 def witness(
     calls: Calls, model: Model, order: Sequence[int] | None, budget: Budget
 ) -> dict[str, Any] | None:
-    """The witness of a key that is linearizable; None if there is none within the budget.
+    """Return the witness of a linearizable key, or None if none is found within the budget.
 
-    ``order`` is the engine's, if it has one.
+    ``order`` is the order that the engine found, if any.
     """
     key = calls[0].invoke.key if calls else None
     has_distinct_writes = zones_apply(calls, model)
@@ -67,10 +70,11 @@ def witness(
 
 
 def _minimal_order(order: list[Call], model: Model, budget: Budget) -> list[Call]:
-    """The order without calls of unknown outcome on which no later result depends.
+    """Remove the indeterminate calls on which no later result depends.
 
-    Only the current state is kept, because states may be as large as the history.  Dropping a call can
-    make an earlier one unnecessary, so the pass is repeated.  If the budget ends, some such calls stay.
+    Only the current state is kept, because a state can be as large as the history.  Dropping a call
+    can make an earlier one unnecessary, so the pass is repeated.  If the budget runs out, some
+    unnecessary calls remain.
     """
     if model.family not in (None, "register", "lock") and len(order) > CONTAINER_CALLS_MAX:
         return order
@@ -95,7 +99,7 @@ def _minimal_order(order: list[Call], model: Model, budget: Budget) -> list[Call
 def _accepts_without(
     state: State | None, other: State | None, following: Iterable[Call], model: Model
 ) -> bool:
-    """Whether the following calls, possible after the other state, are possible after this one, too."""
+    """Return whether calls that are possible after ``other`` are also possible after ``state``."""
     for call in following:
         if state == other or state is None:
             break
@@ -105,7 +109,7 @@ def _accepts_without(
 
 
 def _is_needed(call: Call, calls: Calls, model: Model, budget: Budget) -> bool:
-    """Whether the calls are known to have no linearization without this one."""
+    """Return whether the calls are known to have no linearization without this one."""
     if budget.exceeded():
         return False
     fewer = renumbered(

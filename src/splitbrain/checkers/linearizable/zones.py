@@ -1,11 +1,13 @@
-"""Zones: decides registers whose writes have distinct values, in O(n log n).
+"""The zones engine, which decides registers with distinct written values in O(n log n).
 
-If values are distinct, each read identifies its write.  A write and its reads, a *cluster*, are
-adjacent in any linearization, so the question is whether the clusters can be ordered.  Only two points
-of a cluster matter:  ``finish``, the earliest end of its calls, and ``start``, the latest begin.
-Cluster B cannot come after A if some call of B had ended before some call of A began, that is
-if ``B.finish < A.start``; A and B conflict if neither can come after the other.  If finish < start,
-the cluster occupies the register for the whole *forward zone* [finish, start]; otherwise it has a
+If values are distinct, each read identifies its write.  A write and its reads form a *cluster*,
+whose calls are adjacent in any linearization, so the question is whether the clusters can be
+ordered.  Only two points of a cluster matter: ``finish``, the earliest end of its calls, and
+``start``, the latest begin.
+
+Cluster B cannot come after A if some call of B ended before some call of A began, that is, if
+``B.finish < A.start``.  A and B conflict if neither can come after the other.  If finish < start,
+the cluster occupies the register for the whole *forward zone* [finish, start].  Otherwise it has a
 *backward zone* [start, finish] and needs one point in it.  The history is linearizable if and only
 if (Gibbons & Korach, *Testing shared memories*, SIAM J. Comput. 26(4), 1997, section 4)
 
@@ -13,11 +15,13 @@ if (Gibbons & Korach, *Testing shared memories*, SIAM J. Comput. 26(4), 1997, se
 2. no two forward zones overlap;
 3. no backward zone lies inside a forward zone.
 
-The initial value counts as written before everything.  A crashed write that nobody read is left out,
-as it need not have taken effect.  Comparisons are strict, so equal positions count as overlap.
+The initial value counts as written before everything else.  A crashed write that was never read is
+omitted, because it need not have taken effect.  Comparisons are strict, so equal positions count as
+overlapping.
 
     p0  |-write 1-|              |-read 1-|      cluster 1: finish 1, start 4: forward [1, 4]
-    p1             |-write 2-|                   cluster 2: [2, 3] backward, inside: not linearizable
+    p1             |-write 2-|                   cluster 2: [2, 3] backward, inside: not
+        linearizable
 """
 
 from __future__ import annotations
@@ -40,8 +44,8 @@ class Cluster(msgspec.Struct, gc=False):
     """A write (None for the initial value) and its reads.
 
     Attributes:
-        first_ended: the call that determines ``finish``; None if that is the initial value.
-        last_begun: the call that determines ``start``; likewise.
+        first_ended: the call that determines ``finish``, or None if the initial value does.
+        last_begun: the call that determines ``start``, or None if the initial value does.
     """
 
     write: Call | None = None
@@ -61,7 +65,7 @@ class Cluster(msgspec.Struct, gc=False):
 
 
 def zones_apply(calls: Calls, model: Model) -> bool:
-    """Whether there are only reads and writes, and each value that is read was written once."""
+    """Return whether all calls are reads or writes, and each value that is read was written once."""
     if model.family != "register":
         return False
     written: set[Any] = {model.init()}
@@ -95,7 +99,7 @@ def check_zones(calls: Calls, model: Model) -> Outcome:
 
 
 def zones_order(calls: Calls, model: Model) -> tuple[int, ...]:
-    """A linearization of calls that ``check_zones`` found valid."""
+    """Return a linearization of calls that ``check_zones`` found valid."""
     reads: dict[Any, list[int]] = {}
     for call in calls:
         if call.action[0] == "read":
@@ -109,10 +113,10 @@ def zones_order(calls: Calls, model: Model) -> tuple[int, ...]:
 
 
 def cluster_order(clusters: Sequence[Cluster]) -> list[Cluster]:
-    """Clusters without a conflict, in their order.
+    """Sort conflict-free clusters into linearization order.
 
-    A cluster with a forward zone stands at its finish.  One with a backward zone stands at its start,
-    or where the forward zone ends that holds its start.
+    A cluster with a forward zone is placed at its finish.  One with a backward zone is placed at
+    its start or, if a forward zone contains that start, at the end of that zone.
     """
     forward = sorted((c for c in clusters if c.forward), key=lambda c: c.finish)
     finishes = [c.finish for c in forward]
@@ -127,7 +131,7 @@ def cluster_order(clusters: Sequence[Cluster]) -> list[Cluster]:
 
 
 def _clusters(calls: Calls, model: Model) -> tuple[list[Cluster], Call | None]:
-    """All clusters, or the first read of a value that nobody wrote."""
+    """Return all clusters, or the first read of a value that was never written."""
     clusters = [Cluster()]
     by_value: dict[Any, Cluster] = {model.init(): clusters[0]}
     for call in calls:
@@ -160,7 +164,7 @@ def _read_before_write(clusters: Iterable[Cluster]) -> set[int]:
 
 
 def conflict(clusters: Sequence[Cluster]) -> Sequence[Cluster]:
-    """The two conflicting clusters whose conflict is complete first."""
+    """Return the two conflicting clusters whose conflict becomes visible first, if any."""
     forward = sorted((c for c in clusters if c.forward), key=lambda c: c.finish)
     conflicts = [pair for pair in pairwise(forward) if pair[1].finish < pair[0].start]
     if not conflicts:

@@ -1,11 +1,11 @@
-"""Decides queues, stacks, sets and locks in O(n log n) if no element is put in twice.
+"""Decide queues, stacks, sets and locks in O(n log n) if no element is inserted twice.
 
-Then each result identifies the call on which it depends, and a few relations between the intervals of
-calls decide.  Each module says which, and why they suffice.  An engine constructs a linearization, or
-finds a few calls that have none.
+With distinct elements, each result identifies the call on which it depends, and a few relations
+between the intervals of calls decide the history.  Each module describes its relations and why they
+are sufficient.  An engine either constructs a linearization or finds a few calls that have none.
 
-Queues and stacks with a few repeated elements are reduced to that case (``repeated``).  Where calls of
-unknown outcome leave a choice that only a search can make, the engine gives no answer.
+Queues and stacks with a few repeated elements are reduced to the distinct case (``repeated``).  If
+indeterminate calls leave a choice that only a search can make, the engine returns no result.
 """
 
 from __future__ import annotations
@@ -31,14 +31,17 @@ ORDERS: Final[Mapping[str, Callable[[Calls], list[Call] | None]]] = {
     "set": set_order,
     "lock": lock_order,
 }
-"""By family of models: a linearization, or None for no answer; raises Contradictory."""
+"""The engine for each model family.
+
+It returns a linearization, returns None if it cannot decide, or raises Contradictory.
+"""
 _CONTAINERS: Final = ("queue", "stack", "unordered-queue")
 
 
 def check_distinct(
     calls: Calls, model: Model, budget: Budget | None = None, steps_max: int | None = None
 ) -> Outcome | None:
-    """Decide the calls of an object that is empty at first; None if another engine must.
+    """Decide the calls on an initially empty object.  Return None if another engine is needed.
 
     Only repeated elements can use up ``budget`` or ``steps_max``.
     """

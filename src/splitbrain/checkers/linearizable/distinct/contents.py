@@ -1,14 +1,16 @@
-"""The elements of a queue or stack, each with the call that put it in and the one that took it out.
+"""The elements of a queue or stack, each with the call that inserted it and the one that removed it.
 
-An element is *certainly inside* from the end of the first call until the begin of the second.  A call
-that found the container empty needs an *empty point*: one at which no element is certainly inside.
-Such a point splits the history: an element whose two calls can both take effect before it belongs to
-the part before, any other to the part after.  No call of the later part ends before the point, and none
-of the earlier part begins after it.  So linearizations of both parts, one after the other, are one of
-the whole, and calls that found nothing never contradict the order of the elements.
+An element is *certainly inside* from the end of its put until the begin of its take.  A call that
+found the container empty needs an *empty point*, at which no element is certainly inside.  Such a
+point splits the history.  An element whose two calls can both take effect before the point belongs
+to the earlier part, and any other element to the later part.  No call of the later part ends before
+the point, and no call of the earlier part begins after it.  Concatenating linearizations of the two
+parts therefore gives a linearization of the whole, and calls that found nothing never contradict
+the order of the elements.
 
-A put of unknown outcome whose element was never returned is left out: without it the other calls have
-the same linearizations.  A take of unknown outcome may have taken any element that no other returned.
+An indeterminate put whose element was never returned is omitted, because the other calls have the
+same linearizations without it.  An indeterminate take may have removed any element that no other
+take returned.
 """
 
 from __future__ import annotations
@@ -26,7 +28,10 @@ from splitbrain.checkers.time_text import when
 
 
 class Contradictory(Exception):
-    """Some calls that are not linearizable together, and a sentence that says why."""
+    """Raised with calls that are not linearizable together, and a sentence that explains why.
+
+    The sentence must mention times only in the form " at TIME", which the verdict removes.
+    """
 
     def __init__(self, reason: str, *calls: Call) -> None:
         super().__init__(reason)
@@ -35,7 +40,7 @@ class Contradictory(Exception):
 
 
 def origin(call: Call) -> str:
-    """The process of a call and the time of its end, as text."""
+    """Describe the process and the completion time of a call."""
     return f"by process {call.invoke.process} at {when(call.last)}"
 
 
@@ -43,11 +48,11 @@ NAMED_MAX: Final = 3
 
 
 class Element(msgspec.Struct, gc=False):
-    """An element, and the calls that put it in and took it out.
+    """An element, with the calls that inserted and removed it.
 
     Attributes:
-        inside_from: when it certainly is inside: the end of ``put``.
-        inside_until: until when: the begin of ``take``, or OPEN.
+        inside_from: the end of ``put``, from which the element is certainly inside.
+        inside_until: the begin of ``take``, or OPEN.
         gone_from: the end of ``take``, or OPEN.
     """
 
@@ -72,13 +77,13 @@ def make_element(put: Call, take: Call | None) -> Element:
 
 
 class Contents(msgspec.Struct, frozen=True):
-    """What the calls say.
+    """The calls on a container, grouped by what they show.
 
     Attributes:
-        elements: those that known takes returned.
-        other_puts: completed puts of the others, by end.
-        unknown_takes: takes of unknown outcome, by begin.
-        empty_takes: takes that found nothing, by begin.
+        elements: the elements that completed takes returned.
+        other_puts: the completed puts of all other elements, sorted by end.
+        unknown_takes: the indeterminate takes, sorted by begin.
+        empty_takes: the takes that found nothing, sorted by begin.
     """
 
     elements: list[Element]
@@ -88,12 +93,12 @@ class Contents(msgspec.Struct, frozen=True):
 
 
 def contents_of(calls: Calls, put: str) -> Contents | None:
-    """The contents of a container whose function to put something in is ``put``.
+    """Return the contents of a container whose insert function is named ``put``.
 
-    None if an element was put in twice.
+    Returns None if an element was inserted twice.
 
     Raises:
-        Contradictory: an element was taken twice, or before it was put in.
+        Contradictory: an element was removed twice, or before it was inserted.
     """
     puts: dict[Any, Call] = {}
     takes: dict[Any, Call] = {}
@@ -117,18 +122,22 @@ def contents_of(calls: Calls, put: str) -> Contents | None:
     for call in repeated_takes:
         value, first = call.action[2], takes[call.action[2]]
         known_puts = [puts[value]] if value in puts else []
-        text = f"{show(value)} was taken out twice, {origin(first)} and {origin(call)}"
+        text = f"{show(value)} was removed twice, {origin(first)} and {origin(call)}"
         raise Contradictory(text, *known_puts, first, call)
     elements = []
     for value, take in takes.items():
         put_call = puts.pop(value, None)
         if put_call is None:
             text = (
-                f"{show(value)} was taken {origin(take)}, but no {put} of it can have succeeded"
+                f"{show(value)} was removed {origin(take)}, but no {put} of it can have "
+                "succeeded"
             )
             raise Contradictory(text, take)
         if take.end < put_call.begin:
-            text = f"{show(value)} was taken {origin(take)}, before it was put in {origin(put_call)}"
+            text = (
+                f"{show(value)} was removed {origin(take)} before it was inserted "
+                f"{origin(put_call)}"
+            )
             raise Contradictory(text, put_call, take)
         elements.append(make_element(put_call, take))
     other_puts = sorted(
@@ -140,12 +149,12 @@ def contents_of(calls: Calls, put: str) -> Contents | None:
 def empty_points(
     elements: Iterable[Element], empty_takes: Sequence[Call]
 ) -> list[tuple[int, Call]]:
-    """For each call that found nothing, an event just after which no element is certainly inside.
+    """Return an empty point for each call that found nothing, sorted by event.
 
-    In the order of these events.
+    An empty point is an event just after which no element is certainly inside.
 
     Raises:
-        Contradictory: there is none.
+        Contradictory: some call has no empty point.
     """
     if not empty_takes:
         return []
@@ -172,7 +181,7 @@ def empty_points(
 def split_elements(
     elements: Sequence[Element], points: Sequence[tuple[int, Call]]
 ) -> list[list[Element]]:
-    """The elements of each part of the history, which the empty points separate."""
+    """Split the elements into the parts of the history that the empty points separate."""
     events = [point for point, _ in points]
     parts: list[list[Element]] = [[] for _ in range(len(points) + 1)]
     for item in elements:
@@ -181,7 +190,7 @@ def split_elements(
 
 
 def _never_empty(elements: Iterable[Element], call: Call) -> Contradictory:
-    """The contradiction, with the fewest elements, one of which was inside at each moment."""
+    """Build the contradiction from the fewest elements that cover the whole call."""
     chain: list[Element] = []
     longest, covered_until = None, call.begin
     for item in sorted(elements, key=lambda e: e.inside_from):
@@ -195,17 +204,17 @@ def _never_empty(elements: Iterable[Element], call: Call) -> Contradictory:
     else:
         chain += [] if longest is None else [longest]
     names = " or ".join(e.name for e in chain[:NAMED_MAX])
-    others = f" or {len(chain) - NAMED_MAX} others" if len(chain) > NAMED_MAX else ""
+    others = f" or one of {len(chain) - NAMED_MAX} others" if len(chain) > NAMED_MAX else ""
     calls = [observed for item in chain for observed in item.calls]
     return Contradictory(
-        f"{call.invoke.f} {origin(call)} found nothing, although {names}{others} was there at each "
-        "moment",
+        f"the {call.invoke.f} {origin(call)} found nothing, although {names}{others} was "
+        "present throughout that operation",
         *(*calls, call),
     )
 
 
 def explain_unknown_takes(contradiction: Contradictory, contents: Contents) -> Contradictory:
-    """Say why takes of unknown outcome do not explain that an element is missing."""
+    """Add the reason why indeterminate takes cannot account for a missing element."""
     blamed = {call.number for call in contradiction.calls}
     earlier_puts = max(
         (n for n, put in enumerate(contents.other_puts) if put.number in blamed), default=0
@@ -215,7 +224,7 @@ def explain_unknown_takes(contradiction: Contradictory, contents: Contents) -> C
         return contradiction
     takes_text = f"{begun_count} {contents.unknown_takes[0].invoke.f}" + "s" * (begun_count > 1)
     text = (
-        f"{contradiction.reason}; {takes_text} of unknown outcome had begun, but other elements are "
-        "missing, too"
+        f"{contradiction.reason}; {takes_text} with an unknown outcome had begun, but that "
+        "only accounts for other missing elements"
     )
     return Contradictory(text, *contradiction.calls)

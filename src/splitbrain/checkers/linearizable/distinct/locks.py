@@ -1,9 +1,9 @@
-"""Decides locks whose owners alternately acquire and release, and mutexes, in O(n log n).
+"""Decide mutexes, and locks whose owners alternately acquire and release, in O(n log n).
 
-**A lock with owners.**  An acquire and the next release of its owner are adjacent in a linearization,
-like a write and its reads in a register.  So ``zones`` decides whether these pairs have an order.  A
-lock that was never released is held for ever.  A call of unknown outcome took effect if a later call of
-its owner depends on it; where that leaves a choice, there is no answer.
+**A lock with owners.**  An acquire and its owner's next release are adjacent in a linearization,
+like a write and its reads in a register.  ``zones`` can therefore decide whether these pairs have
+an order.  A lock that was never released is held forever.  An indeterminate call took effect if a
+later call by its owner depends on it.  If that leaves a choice, the engine returns no result.
 
 **A mutex** has no owners, so any release may follow any acquire (``alternating``).
 """
@@ -24,15 +24,15 @@ from splitbrain.checkers.time_text import when
 
 
 def lock_order(calls: Calls) -> list[Call] | None:
-    """A linearization; None if calls of unknown outcome leave a choice.
+    """Return a linearization, or None if indeterminate calls leave a choice.
 
     Raises:
-        Contradictory: there is none.
+        Contradictory: there is no linearization.
     """
     by_owner: dict[Any, list[Call]] = {}
     for call in calls:
         by_owner.setdefault(call.action[1], []).append(call)
-    if ANY in by_owner:  # a call of unknown outcome whose owner is unknown
+    if ANY in by_owner:  # an indeterminate call whose owner is unknown
         return None
     if by_owner.keys() <= {None}:
         return _mutex_order(calls)
@@ -54,7 +54,7 @@ def lock_order(calls: Calls) -> list[Call] | None:
 
 
 def _holdings(calls: list[Call]) -> list[Cluster] | None:
-    """Each acquire of an owner with its release; None if calls of unknown outcome leave a choice."""
+    """Pair an owner's acquires and releases.  Return None if indeterminate calls leave a choice."""
     if any(before.end >= call.begin for before, call in pairwise(calls) if not before.crashed):
         return None
     first_crash = next((call.begin for call in calls if call.crashed), OPEN)
@@ -63,14 +63,14 @@ def _holdings(calls: list[Call]) -> list[Cluster] | None:
         call
         for call, next_function in zip(calls, following, strict=True)
         if not call.crashed or call.action[0] == "release" or next_function == "release"
-    ]  # if the other calls alternate, they do not need these acquires of unknown outcome
+    ]  # if the other calls alternate, they do not need these indeterminate acquires
     if calls and calls[-1].crashed and (len(calls) == 1 or calls[-2].action[0] == "release"):
         calls = calls[:-1]
     if any(before.crashed and call.crashed for before, call in pairwise(calls)):
         return None
     for number, call in enumerate(calls):
         if call.action[0] != ("acquire", "release")[number % 2]:
-            # An acquire that was left out may have taken effect late, just before this release.
+            # An omitted acquire may have taken effect late, just before this release.
             may_be_late = call.action[0] == "release" and first_crash < call.end
             if may_be_late or any(earlier.crashed for earlier in calls[: number + 1]):
                 return None
@@ -85,43 +85,51 @@ def _holdings(calls: list[Call]) -> list[Cluster] | None:
 
 
 def _not_alternating(call: Call, earlier: Sequence[Call]) -> Contradictory:
-    text = f"owner {show(call.action[1])} {call.action[0]}d it at {when(call.last)}"
+    text = f"owner {show(call.action[1])} {call.action[0]}d the lock at {when(call.last)}"
     if not earlier:
-        return Contradictory(f"{text}, and had never acquired it", call)
-    previous_text = (
-        f"and had {call.action[0]}d it at {when(earlier[-1].last)}, too, with nothing in "
-        "between"
-    )
+        return Contradictory(f"{text}, but had never acquired it", call)
+    previous_text = f"but had already {call.action[0]}d it at {when(earlier[-1].last)}"
     return Contradictory(f"{text}, {previous_text}", earlier[-1], call)
 
 
 def _held_twice(first: Cluster, second: Cluster) -> Contradictory:
-    """The contradiction that the first owner held the lock while the second one had it, too."""
+    """Build the contradiction that two owners held the lock at the same time."""
     acquire, release = first.write, first.last_begun
     assert acquire is not None
     assert second.first_ended is not None
     function, other_owner, _ = second.first_ended.action
-    action_text = f"owner {show(other_owner)} {function}d it at {when(second.first_ended.last)}"
-    until = "for ever" if release is None else f"until {when(release.invoke)} at least"
-    holding_text = f"owner {show(acquire.action[1])} held it from {when(acquire.last)} {until}"
+    action_text = (
+        f"owner {show(other_owner)} {function}d the lock at {when(second.first_ended.last)}"
+    )
+    until = (
+        "never released it"
+        if release is None
+        else f"started to release it only later at {when(release.invoke)}"
+    )
+    holding_text = (
+        f"owner {show(acquire.action[1])} had acquired it at {when(acquire.last)} and {until}"
+    )
     calls = (acquire, release, second.write, second.last_begun)
     return Contradictory(
-        f"{action_text}, while {holding_text}", *(call for call in calls if call is not None)
+        f"{action_text}, although {holding_text}", *(call for call in calls if call is not None)
     )
 
 
 def _mutex_order(calls: Calls) -> list[Call]:
-    """A linearization of calls of which any release may follow any acquire."""
+    """Return a linearization in which any release may follow any acquire."""
     order = alternating(calls, lambda call: (True, call.action[0] == "acquire"))
     if not isinstance(order, Stuck):
         return [call for _, call in order]
     call, last_change = order
     if call.action[0] == "release" or last_change is None:
         calls = (call,) if last_change is None else (last_change, call)
-        raise Contradictory(f"it was released {origin(call)}, although nobody held it", *calls)
+        raise Contradictory(
+            f"the mutex was released {origin(call)}, although it was not held", *calls
+        )
     raise Contradictory(
-        f"it was acquired {origin(call)}, although it had been acquired {origin(last_change)}, and all "
-        "releases that had begun by then belong to earlier acquires",
+        f"the mutex was acquired {origin(call)}, although it had already been acquired "
+        f"{origin(last_change)}; every release that had begun by then belongs to an earlier "
+        "acquire",
         *(last_change, call),
     )
 
@@ -130,7 +138,7 @@ def _mutex_order(calls: Calls) -> list[Call]:
 
 
 class Stuck(NamedTuple):
-    """A call that needs a change when none remains, and the last change before it."""
+    """A call that needs a state change when none is available, and the last change before it."""
 
     call: Call
     last_change: Call | None
@@ -139,18 +147,17 @@ class Stuck(NamedTuple):
 def alternating(
     calls: Calls, effect: Callable[[Call], tuple[bool, bool]]
 ) -> list[tuple[int, Call]] | Stuck:
-    """A linearization: each call after the event that precedes its effect.
+    """Linearize an object with two states, such as a mutex or the membership of one element.
 
-    ``effect`` tells whether a call changes the state, and which state the object then has.  The first
-    state is False.
+    Returns each call together with the event just before its effect, or ``Stuck``.  ``effect``
+    returns whether a call changes the state, and the state that the object has afterward.  The
+    initial state is False.
 
-    The object has two states: a mutex is held or free, and an element is in a set or not.
-
-    Calls that change the state alternate, and other calls need one of the states.  A change takes
-    effect as late as possible: when its call ends, or when another call that ends needs it.  Of
-    several that could meet that need, the one that ends first does.  A call that needs a state takes
-    effect as soon as the object has it.  By exchanging calls and delaying changes, any linearization
-    becomes this one.
+    Calls that change the state must alternate, and each other call needs one of the two states.  A
+    change takes effect as late as possible: when its call ends, or when another call that ends
+    needs it.  If several changes could meet that need, the one that ends first is used.  A call
+    that needs a state takes effect as soon as the object has it.  Any linearization can be turned
+    into this one by exchanging calls and delaying changes.
     """
     order: list[tuple[int, Call]] = []
     placed: set[int] = set()

@@ -1,19 +1,20 @@
-"""Decides FIFO queues of distinct elements in O(n log n), and unordered ones by ``unordered_order``.
+"""Decide FIFO and unordered queues of distinct elements in O(n log n).
 
-The history is linearizable if and only if
+The history of a FIFO queue is linearizable if and only if
 
-1. each element was taken once, and not before it was put in;
-2. there are no two elements of which the first was put in before the second, and taken after it, or
-   never; "before" means that one call had ended when the other began;
+1. each element was dequeued at most once, and not before it was enqueued;
+2. no element was enqueued before another one but dequeued after it or never, where "before" means
+   that one call had ended when the other began;
 3. each dequeue that found nothing has an empty point, at which no element was certainly inside.
 
-Henzinger, Sezgin & Vafeiadis, *Aspect-oriented linearizability proofs*, CONCUR 2013; Bouajjani, Emmi,
-Enea & Hamza, *On reducing linearizability to state reachability*, ICALP 2015.
+See Henzinger, Sezgin & Vafeiadis, *Aspect-oriented linearizability proofs*, CONCUR 2013, and
+Bouajjani, Emmi, Enea & Hamza, *On reducing linearizability to state reachability*, ICALP 2015.
 
-**Dequeues of unknown outcome** may have taken any element that no known dequeue returned.  The element
-whose enqueue ended first must leave first: by rule 2 no other one must leave sooner, and by rule 3 a
-point is empty if as many of these dequeues had begun by then as enqueues had ended.  So the first
-element goes to the first dequeue, and so on.  Those that need not leave stay.
+**Indeterminate dequeues** may have taken any element that no completed dequeue returned.  The
+element whose enqueue ended first must leave first.  By rule 2 no other element has to leave sooner,
+and by rule 3 a point is empty if as many of these dequeues had begun by then as enqueues had ended.
+The first such element is therefore assigned to the first indeterminate dequeue, and so on.
+Elements that do not have to leave stay in the queue.
 """
 
 from __future__ import annotations
@@ -39,10 +40,10 @@ from splitbrain.checkers.linearizable.prepare import OPEN, Call, Calls, drain_st
 
 
 def queue_order(calls: Calls) -> list[Call] | None:
-    """A linearization; None if an element was enqueued twice.
+    """Return a linearization, or None if an element was enqueued twice.
 
     Raises:
-        Contradictory: there is none.
+        Contradictory: there is no linearization.
     """
     contents = contents_of(calls, "enqueue")
     if contents is None:
@@ -70,16 +71,16 @@ def queue_order(calls: Calls) -> list[Call] | None:
 
 
 def _other_elements(contents: Contents) -> list[Element]:
-    """The elements that no known dequeue returned, paired in order with those of unknown outcome."""
+    """Pair the elements that no completed dequeue returned with indeterminate dequeues, in order."""
     takes = contents.unknown_takes[: len(contents.other_puts)]
     return [make_element(put, take) for put, take in zip_longest(contents.other_puts, takes)]
 
 
 def _check_order(elements: Sequence[Element]) -> None:
-    """Check rule 2, by the earliest end among the dequeues of all elements that came after each one.
+    """Check rule 2, comparing each element with the first dequeued of those enqueued after it.
 
     Raises:
-        Contradictory: one of them was dequeued before the element.
+        Contradictory: a later element was dequeued first.
     """
     by_begin = sorted(elements, key=lambda e: e.put.begin)
     begins = [item.put.begin for item in by_begin]
@@ -93,20 +94,25 @@ def _check_order(elements: Sequence[Element]) -> None:
         i = bisect_right(begins, item.inside_from)
         if i < len(by_begin) and first_to_leave[i].gone_from < item.inside_until:
             other = first_to_leave[i]
-            assert other.take is not None, "it is gone"
-            end = "never" if item.take is None else f"only {origin(item.take)}"
+            assert other.take is not None, "the element was dequeued"
+            end = (
+                "never dequeued"
+                if item.take is None
+                else f"dequeued only later {origin(item.take)}"
+            )
             raise Contradictory(
-                f"{item.name} was enqueued before {other.name}, but {other.name} was dequeued "
-                f"{origin(other.take)}, and {item.name} {end}",
+                f"{item.name} was enqueued before {other.name}, but {other.name} was "
+                f"dequeued {origin(other.take)} and {item.name} was {end}",
                 *item.calls,
                 *other.calls,
             )
 
 
 def _fifo_order(elements: Sequence[Element]) -> list[Element]:
-    """The elements in an order in which they can be enqueued and dequeued.
+    """Return the elements in an order in which they can be both enqueued and dequeued.
 
-    Next comes the one whose calls began first among those whose enqueue can precede all that remain.
+    The next element is the one whose calls began first, among those whose enqueue can precede all
+    remaining enqueues.
     """
     by_begin = sorted(elements, key=lambda e: e.put.begin)
     by_end = sorted(range(len(by_begin)), key=lambda n: by_begin[n].inside_from)
@@ -130,7 +136,7 @@ def _fifo_order(elements: Sequence[Element]) -> list[Element]:
 
 
 def _calls_in_order(elements: Sequence[Element], begin: int) -> list[Call]:
-    """The calls of the elements, each as soon as it has begun and its turn has come."""
+    """Order the calls of the elements, placing each as soon as it has begun and is next in line."""
     last_put = last_take = begin
     points: list[tuple[int, bool, int, Call]] = []
     for rank, item in enumerate(elements):
@@ -147,15 +153,14 @@ def _calls_in_order(elements: Sequence[Element], begin: int) -> list[Call]:
 
 
 def unordered_order(calls: Calls) -> list[Call] | None:
-    """A linearization; None if an element was enqueued twice.
+    """Return a linearization of an unordered queue, or None if an element was enqueued twice.
 
-    The history is linearizable if and only if each element was taken once, and not before it was put
-    in, and each dequeue that found nothing has a point at which nothing was certainly inside
-    (``contents``).  A dequeue of unknown outcome takes the element whose enqueue ended first, as in a
-    FIFO queue.
+    The history is linearizable if and only if each element was dequeued at most once and not before
+    it was enqueued, and each dequeue that found nothing has an empty point (see ``contents``).  An
+    indeterminate dequeue takes the element whose enqueue ended first, as in a FIFO queue.
 
     Raises:
-        Contradictory: there is none.
+        Contradictory: there is no linearization.
     """
     contents = contents_of(calls, "enqueue")
     if contents is None:
@@ -197,22 +202,24 @@ def unordered_order(calls: Calls) -> list[Call] | None:
 def drained_order(
     elements: Sequence[Element], empty_takes: Sequence[Call], *, fifo: bool
 ) -> list[Call]:
-    """A linearization of the calls of these elements and of the dequeues that found nothing.
+    """Return a linearization of the calls of these elements and of the dequeues that found nothing.
 
-    A drain is a sequence of dequeues that share one interval and take effect in their order
-    (``prepare``).  Intervals alone cannot express that order, so the elements are placed one at a time:
+    A drain is a sequence of dequeues that share one interval and take effect in order (see
+    ``prepare``).  Intervals alone cannot express that order, so the elements are placed one at a
+    time:
 
-    - An element is *ready* once the previous dequeue of its drain is placed.  In a FIFO queue its
+    - An element is *ready* once the previous dequeue of its drain has been placed.  In a FIFO
+      queue, its
       enqueue must also have begun before every remaining enqueue ended.
     - A dequeue that found nothing is placed as soon as all remaining calls can follow it.
     - Otherwise the next element is the ready one whose calls had both begun first.
 
-    Suppose that a linearization has some set of elements before a call.  While one of them remains,
-    one of them is ready, so the rule never picks an element that began later than all of them.
-    Therefore the rule finds a linearization whenever there is one.
+    Suppose that some linearization has a certain set of elements before a call.  As long as any of
+    them remains, one of them is ready, so the rule never picks an element that began later than all
+    of them.  The rule therefore finds a linearization whenever one exists.
 
     Raises:
-        Contradictory: there is none.
+        Contradictory: there is no linearization.
     """
     steps = _Placement(elements, empty_takes, fifo=fifo).steps()
     last_known = max(
@@ -241,7 +248,7 @@ def drained_order(
 
 
 class _Remaining:
-    """The calls that are not placed yet, by end."""
+    """The calls that have not been placed yet, sorted by end."""
 
     def __init__(self, calls: Iterable[Call], placed: set[int]) -> None:
         self._calls = deque(sorted(calls, key=lambda call: (call.end, call.number)))
@@ -258,14 +265,14 @@ class _Remaining:
 
 
 class _Placement:
-    """The state of the rule that ``drained_order`` describes."""
+    """The state of the placement rule that ``drained_order`` describes."""
 
     def __init__(
         self, elements: Sequence[Element], empty_takes: Sequence[Call], *, fifo: bool
     ) -> None:
         self.fifo = fifo
         self.now = -1
-        """The latest begin of the placed calls."""
+        """The latest begin of any placed call."""
         self.placed: set[int] = set()
         self.element_of = {call.number: item for item in elements for call in item.calls}
         takes = [item.take for item in elements if item.take is not None] + [*empty_takes]
@@ -274,7 +281,7 @@ class _Placement:
         self.puts = _Remaining((item.put for item in elements), self.placed)
         self.takes = _Remaining(completed, self.placed)
         self.waiting: list[tuple[int, int]] = []
-        """Elements whose turn in their drain has come: the begin and number of the put."""
+        """The elements that are next in their drain, as the begin and number of their put."""
         self.ready: list[tuple[int, int]] = []
         self.ready_empty: list[tuple[int, int, Call]] = []
         later = {call.number for call in self.next_in_drain.values()}
@@ -283,7 +290,7 @@ class _Placement:
                 self._release(call)
 
     def steps(self) -> list[Element | Call]:
-        """The elements, and the dequeues that found nothing, in their order."""
+        """Return the elements and the dequeues that found nothing, in linearization order."""
         steps: list[Element | Call] = []
         while self.puts.first() is not None or self.takes.first() is not None:
             step = self._next()
@@ -319,8 +326,8 @@ class _Placement:
 
     def _contradiction(self) -> Contradictory:
         take, put = self.takes.first(), self.puts.first()
-        assert take is not None, "elements that stay always have an order"
-        assert put is not None, "an empty queue can be found empty"
+        assert take is not None, "elements that are never dequeued always have an order"
+        assert put is not None, "a dequeue can always find an empty queue empty"
         first, taken = self.element_of[put.number], self.element_of.get(take.number)
         if taken is not None and first.inside_until == take.begin and put.end < taken.put.begin:
             return Contradictory(
@@ -336,8 +343,8 @@ class _Placement:
             for call in item.calls
         }
         return Contradictory(
-            f"the {take.invoke.f} {origin(take)} fits no order in which each drain takes its "
-            "elements one after another and then finds the queue empty",
+            f"the {take.invoke.f} {origin(take)} is impossible if each drain removes its "
+            "elements one by one and then finds the queue empty",
             take,
             *calls.values(),
         )

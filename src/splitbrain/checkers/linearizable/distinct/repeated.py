@@ -1,13 +1,14 @@
-"""Decides queues and stacks into which a few elements were put more than once, as a retry does.
+"""Decide queues and stacks in which a few elements were inserted repeatedly, as retries do.
 
-A *matching* says which put each take of a repeated element returned, and which puts no known take
-returned.  It makes all elements distinct, and the history is linearizable if and only if it is under
-some matching.
+A *matching* assigns each take of a repeated element to the put whose copy it returned, and marks
+the puts that no completed take returned.  It makes all elements distinct, and the history is
+linearizable if and only if it is linearizable under some matching.
 
 A SAT solver proposes matchings.  If one fails, the engine for distinct elements finds the few pairs
-that are at fault, and the solver never proposes them together again.  This is sound because a
-linearization remains one when an element's put and take are removed: pairs that fail alone also fail
-in any company.  So independent retries add to the work instead of multiplying it.
+that are responsible, and the solver never proposes them together again.  This is sound because a
+linearization stays valid when an element's put and take are removed, so pairs that fail alone also
+fail together with any others.  Independent retries therefore add to the work instead of multiplying
+it.
 """
 
 from __future__ import annotations
@@ -26,23 +27,26 @@ from splitbrain.checkers.linearizable.sequential_object import ANY
 from splitbrain.checkers.result_text import show
 
 PAIRS_MAX: Final = 400
-"""An element with more pairs of a put and a take is left to the general search."""
+"""An element with more (put, take) pairs than this is left to the general search."""
 CONFLICTS_MAX: Final = 20_000
-"""Bounds one call of the solver, which cannot be interrupted."""
+"""The limit for one call of the solver, which cannot be interrupted."""
 SPARSE_SHARE: Final = 3 / 4
 DENSE_SHARE: Final = 1 / 32
-"""Shares of the time if few, or most, calls are of repeated elements; the search gets the rest."""
+"""The fractions of the time to use if few, or most, calls involve repeated elements.
+
+The general search gets the rest.
+"""
 NAMED_MAX: Final = 3
 
 OrderOf = Callable[[Calls], list[Call] | None]
 
 
 class Undecided(Exception):
-    """The time or the steps were used up; the argument says which."""
+    """Raised when the time or the steps are used up.  The argument names the limit."""
 
 
-class _NoAnswer(Exception):
-    """The engine for distinct elements has no answer."""
+class _CannotDecide(Exception):
+    """Raised when the engine for distinct elements cannot decide."""
 
 
 class _Copy(msgspec.Struct, frozen=True):
@@ -56,7 +60,7 @@ class _Copy(msgspec.Struct, frozen=True):
 
 
 class _Pair(NamedTuple):
-    """A put and the take that returned its element, if a known one did."""
+    """A put, and the completed take that returned its element if there is one."""
 
     value: Any
     calls: Sequence[Call]
@@ -70,10 +74,10 @@ class _Repeated(NamedTuple):
 def repeated_order(
     calls: Calls, order_of: OrderOf, budget: Budget, steps_max: int | None
 ) -> list[Call] | None:
-    """A linearization; None if no element is repeated, or if another engine must decide.
+    """Return a linearization, or None if no element is repeated or another engine is needed.
 
     Raises:
-        Contradictory: there is none.
+        Contradictory: there is no linearization.
         Undecided: the budget or the steps were used up.
     """
     repeated = _repeated_elements(calls)
@@ -93,10 +97,10 @@ def repeated_order(
     )
     try:
         if any(len(puts) * (len(takes) + 1) > PAIRS_MAX for puts, takes in repeated.values()):
-            order_of(search.others)  # a contradiction among the others still counts
+            order_of(search.others)  # a contradiction among the other calls still counts
             return None
         return search.run(repeated)
-    except _NoAnswer:
+    except _CannotDecide:
         return None
 
 
@@ -113,21 +117,22 @@ def _repeated_elements(calls: Calls) -> dict[Any, _Repeated]:
 
 
 def _check_count(value: Any, element: _Repeated) -> None:
-    """Check that an element was never taken more often than puts of it had begun."""
+    """Check that the takes of an element never outnumber the puts that had begun."""
     takes = sorted(element.takes, key=lambda call: call.end)
     for count, take in enumerate(takes):
         if count == len(element.puts) or take.end < element.puts[count].begin:
-            text = f"{show(value)} was taken {origin(take)}, before it was put in"
+            text = f"{show(value)} was removed {origin(take)} before it was inserted"
             if count:
                 text = (
-                    f"{show(value)} was taken out {count + 1} times, last {origin(take)}, but by then "
-                    f"it had been put in at most {'once' if count == 1 else f'{count} times'}"
+                    f"{show(value)} was removed {count + 1} times, most recently "
+                    f"{origin(take)}, but by then it had been inserted at most "
+                    f"{'once' if count == 1 else f'{count} times'}"
                 )
             raise Contradictory(text, *element.puts[: count + 1], *takes[: count + 1])
 
 
 class _Search:
-    """Tries matchings together with ``others``, the calls that are not of repeated elements."""
+    """Tries matchings in combination with ``others``, the calls that involve no repeated element."""
 
     def __init__(
         self, others: list[Call], order_of: OrderOf, budget: Budget, steps_max: int | None
@@ -137,7 +142,7 @@ class _Search:
         self.unknown_takes = [call for call in others if call.action[1:] == (None, ANY)]
         self.budget, self.steps_max, self.steps = budget, steps_max, 0
         self.pairs: dict[int, _Pair] = {}
-        """By the solver's variable."""
+        """The candidate pairs, by solver variable."""
 
     def run(self, repeated: dict[Any, _Repeated]) -> list[Call]:
         from pysat.solvers import Solver
@@ -152,7 +157,7 @@ class _Search:
                 solver.conf_budget(CONFLICTS_MAX)
                 is_solved = solver.solve_limited()
                 if is_solved is None:
-                    raise _NoAnswer
+                    raise _CannotDecide
                 if not is_solved:
                     raise self._summary(failures, repeated)
                 matching = [literal for literal in solver.get_model() if literal > 0]
@@ -200,13 +205,13 @@ class _Search:
         except Contradictory as contradiction:
             return contradiction
         if order is None:
-            raise _NoAnswer
+            raise _CannotDecide
         return order
 
     def _at_fault(
         self, matching: list[int], contradiction: Contradictory
     ) -> tuple[list[int], Contradictory]:
-        """A few pairs of a failed matching that fail without the other pairs, and why."""
+        """Return a few pairs of a failed matching that also fail alone, and their contradiction."""
         blamed = {call.number for call in contradiction.calls}
         suspects = [n for n in matching if self.pairs[n].calls[0].number in blamed]
         few = (
@@ -217,7 +222,7 @@ class _Search:
             self._attempt(suspects, map(self.other_by_number.__getitem__, few)), Contradictory
         ):
             return suspects, contradiction
-        # Elements that the contradiction does not name have used up the unknown takes.
+        # Elements that the contradiction does not name have used up the indeterminate takes.
         candidates = suspects + [n for n in matching if n not in suspects]
         at_fault: list[int] = []
         while not isinstance(result := self._attempt(at_fault, self.others), Contradictory):
@@ -237,10 +242,10 @@ class _Search:
         failures: Sequence[tuple[list[int], Contradictory]],
         repeated: dict[Any, _Repeated],
     ) -> Contradictory:
-        """The contradiction that every matching fails.
+        """Build the contradiction for the case that every matching fails.
 
-        Earlier failures may concern elements that have since found a matching.  Those that count are
-        connected with the last one by their elements.
+        Earlier failures may concern elements for which a matching has since been found.  The
+        relevant failures are those connected to the last one through shared elements.
         """
         values_of = [{self.pairs[n].value for n in at_fault} for at_fault, _ in failures]
         values, size = set(values_of[-1]), 0
@@ -255,8 +260,8 @@ class _Search:
         names = [show(value) for value in repeated if value in values]
         listed = ", ".join(names[:NAMED_MAX]) + ", ..." * (len(names) > NAMED_MAX)
         return Contradictory(
-            f"{causes[0].reason}; {listed} {'was' if len(names) == 1 else 'were'} put in more than "
-            "once, but no other choice among the copies fits either",
+            f"{causes[0].reason}; {listed} {'was' if len(names) == 1 else 'were'} inserted "
+            "more than once, but no other choice among the copies works either",
             *(call for cause in causes for call in cause.calls),
             *(call for value in values for side in repeated[value] for call in side),
         )

@@ -1,15 +1,18 @@
-"""Decides sets to which each element is added once, in O(n log n).
+"""Decide sets in which each element is added once, in O(n log n).
 
-An element is absent, then present, then maybe absent again.  Calls that found it took effect between
-its add and its remove, calls that missed it before or after.  So the time between the two should be as
-short as the calls that found it allow: it is added as late and removed as early as possible.
+An element is first absent, then present, and then possibly absent again.  Calls that found it took
+effect between its add and its remove, and calls that missed it took effect before or after.  The
+time between add and remove should therefore be as short as the calls that found it allow, so the
+element is added as late and removed as early as possible.
 
-Elements are independent of each other unless a call reads the whole set.  Then nothing may be removed,
-and of two reads one has all elements of the other.  So reads and elements have one order, in which each
-takes effect as soon as it has begun and all before it have taken effect.
+Elements are independent of each other unless a call reads the whole set.  In that case this engine
+applies only if nothing is removed, so that of any two reads one contains all elements of the other.
+Reads and elements then have a single order, in which each takes effect as soon as it has begun and
+everything before it has taken effect.
 
-An element that was never removed may be added again.  One that was added and removed repeatedly is an
-object with two states (``alternating``), if its adds and removes tell whether they changed the set.
+An element that is never removed may be added repeatedly.  One that is both added and removed
+repeatedly is treated as an object with two states (``alternating``), provided that its adds and
+removes report whether they changed the set.
 """
 
 from __future__ import annotations
@@ -28,16 +31,16 @@ from splitbrain.checkers.time_text import when
 from splitbrain.history.history import Frozen
 
 Point = tuple[int, int, Call]
-"""The event after which a call takes effect, its rank among all that do so there, and the call."""
+"""The event after which a call takes effect, its rank among the calls at that event, and the call."""
 
 RANK_FIRST: Final = -1
 """The rank of calls that miss an element before it is added."""
 RANK_LAST: Final = OPEN
-"""The rank of calls that find it."""
+"""The rank of calls that find an element."""
 
 
 class Element(msgspec.Struct):
-    """The calls of one element: what they did, or how they found it."""
+    """The calls on one element, grouped by what they did or observed."""
 
     value: Any
     adds: list[Call] = []
@@ -47,17 +50,20 @@ class Element(msgspec.Struct):
 
 
 class Stage(msgspec.Struct):
-    """Reads with equal results, and the elements that were not in any smaller result."""
+    """Reads with equal results, and the elements that are in no smaller result."""
 
     elements: list[Element] = []
     reads: list[Call] = []
 
 
 def set_order(calls: Calls) -> list[Call] | None:
-    """A linearization; None if there are reads and removes, or if a repeated add or remove is silent.
+    """Return a linearization, or None if this engine does not apply.
+
+    It does not apply if there are both reads and removes, or if a repeated add or remove does not
+    report whether it changed the set.
 
     Raises:
-        Contradictory: there is none.
+        Contradictory: there is no linearization.
     """
     elements, reads = _elements(calls)
     points: list[Point] = []
@@ -79,7 +85,7 @@ def set_order(calls: Calls) -> list[Call] | None:
 
 
 def _elements(calls: Calls) -> tuple[dict[Any, Element], list[Call]]:
-    """The calls by element, and the reads of all elements."""
+    """Return the calls grouped by element, and the reads of the whole set."""
     elements: dict[Any, Element] = {}
     reads = []
     for call in calls:
@@ -100,7 +106,7 @@ def _elements(calls: Calls) -> tuple[dict[Any, Element], list[Call]]:
 
 
 def _points_of_one_add(element: Element) -> list[Point]:
-    """The calls of an element that was added at most once, and maybe removed."""
+    """Place the calls of an element that was added at most once, and possibly removed."""
     sure_removes = [call for call in element.removes if call.action[2] is Frozen.TRUE]
     completed_removes = [call for call in element.removes if not call.crashed]
     if all(add.crashed for add in element.adds) and not element.hits and not sure_removes:
@@ -135,7 +141,7 @@ def _points_of_one_add(element: Element) -> list[Point]:
             contradiction = _late_add(
                 element, first_to_end, call, last_to_begin, *element.removes
             )
-            more = "" if remove is None else ", and it was removed only after that"
+            more = "" if remove is None else ", and it was not removed until after that"
             raise Contradictory(contradiction.reason + more, *contradiction.calls)
     points = [(call.begin, RANK_FIRST, call) for call in misses if call.begin <= add_event]
     points.append((add_event, 0, add))
@@ -146,7 +152,7 @@ def _points_of_one_add(element: Element) -> list[Point]:
 
 
 def _points_of_many_adds(element: Element) -> list[Point]:
-    """The calls of an element that was added and removed repeatedly, if each returned what it did."""
+    """Place the calls of a repeatedly added and removed element, each of which reported its effect."""
     calls = element.adds + element.removes + element.hits + element.misses
     calls.sort(key=lambda call: call.begin)
     order = alternating(calls, _effect)
@@ -158,7 +164,8 @@ def _points_of_many_adds(element: Element) -> list[Point]:
     name = show(element.value)
     if last_change.action[0] == "add":
         text = (
-            f"{call.action[0]} {origin(call)} did not find {name}, although it had been added"
+            f"the {call.action[0]} {origin(call)} did not find {name}, although it had been "
+            "added"
         )
     else:
         text = f"{name} was {_participle(call)} {origin(call)}, although it had been removed"
@@ -173,21 +180,21 @@ def _points_of_many_adds(element: Element) -> list[Point]:
             if n >= len(begun_calls) or c in (last_change, call)
         ]
     raise Contradictory(
-        f"{text} {origin(last_change)}, and each {missing_function} that had begun by then took effect "
-        "earlier",
+        f"{text} {origin(last_change)}; every {missing_function} that had begun by then must "
+        "have taken effect earlier",
         *few_calls,
     )
 
 
 def _effect(call: Call) -> tuple[bool, bool]:
-    """Whether a call changes the set, and whether the element is in it then."""
+    """Return whether a call changes the set, and whether the element is present afterward."""
     f, _, result = call.action
     is_present = result is Frozen.TRUE if f == "contains" else f == "add"
     return f != "contains" and result is not Frozen.FALSE, is_present
 
 
 def _stages(elements: Mapping[Any, Element], reads: Iterable[Call]) -> list[Stage]:
-    """The reads from the smallest result to the largest, and the elements that each one adds."""
+    """Group the reads from the smallest result to the largest, with the elements that each adds."""
     stages: list[Stage] = []
     stage_of: dict[Any, int] = {}
     known_elements: frozenset[Any] = frozenset()
@@ -212,9 +219,9 @@ def _stages(elements: Mapping[Any, Element], reads: Iterable[Call]) -> list[Stag
 
 
 def _staged_points(stages: Sequence[Stage], elements: Mapping[Any, Element]) -> Iterator[Point]:
-    """The calls of elements that were not removed, and the reads of all.
+    """Place the reads of the whole set, and the calls of elements that were never removed.
 
-    Each takes effect as soon as it has begun, and after all calls of earlier stages.
+    Each call takes effect as soon as it has begun, but after all calls of earlier stages.
     """
     latest_calls: list[Call] = []
     for rank, stage in enumerate(stages):
@@ -229,10 +236,10 @@ def _staged_points(stages: Sequence[Stage], elements: Mapping[Any, Element]) -> 
             sure_adds = [call for call in element.adds if call.action[2] is Frozen.TRUE]
             if len(sure_adds) > 1:
                 text = (
-                    f"two adds did not find {show(element.value)}, {origin(sure_adds[0])} and "
-                    f"{origin(sure_adds[1])}"
+                    f"{show(element.value)} was reported as newly added twice, "
+                    f"{origin(sure_adds[0])} and {origin(sure_adds[1])}"
                 )
-                raise Contradictory(f"{text}, and nothing removed it", *sure_adds)
+                raise Contradictory(f"{text}, but it was never removed", *sure_adds)
             last_to_begin = max(
                 [*(sure_adds or element.adds)[:1], *element.misses], key=lambda c: c.begin
             )
@@ -270,15 +277,16 @@ def _out_of_stage(
     stages: Sequence[Stage],
     elements: Mapping[Any, Element],
 ) -> Contradictory:
-    """The contradiction that a call had ended before one of an earlier stage began."""
+    """Build the contradiction that a call ended before a call of an earlier stage began."""
     late = max(latest_calls, key=lambda call: call.begin)
     if late.action[0] != "read" and early.action[0] != "read":
         first, second = (elements[call.action[1]] for call in (late, early))
         read = next(stage for stage in stages if first in stage.elements).reads[0]
         present, absent = show(first.value), show(second.value)
         return Contradictory(
-            f"the read {origin(read)} returned {present} and not {absent}, although {absent} had been "
-            f"{_participle(early)} {origin(early)}, before {_begin_text(late, first.value)}",
+            f"the read {origin(read)} returned {present} but not {absent}, although {absent} "
+            f"had been {_participle(early)} {origin(early)} before "
+            f"{_begin_text(late, first.value)}",
             *(read, early, late, *first.adds, *second.adds),
         )
     if late.action[0] != "read":
@@ -293,7 +301,7 @@ def _out_of_stage(
 def _incomparable_reads(
     small: Call, large: Call, elements: Mapping[Any, Element]
 ) -> Contradictory:
-    """The contradiction that neither of two reads has all elements of the other."""
+    """Build the contradiction that neither of two reads contains all elements of the other."""
     only_small = min(small.action[2] - large.action[2], key=repr)
     only_large = min(large.action[2] - small.action[2], key=repr)
     adds = [
@@ -303,16 +311,20 @@ def _incomparable_reads(
         for add in elements[value].adds
     ]
     return Contradictory(
-        f"the read {origin(small)} returned {show(only_small)} and not {show(only_large)}, the read "
-        f"{origin(large)} {show(only_large)} and not {show(only_small)}, and nothing was removed",
+        f"the read {origin(small)} returned {show(only_small)} but not {show(only_large)}, "
+        f"and the read {origin(large)} returned {show(only_large)} but not "
+        f"{show(only_small)}, although nothing was removed",
         *(small, large, *adds),
     )
 
 
 def _late_add(element: Element, early: Call, late: Call, *others: Call) -> Contradictory:
-    """The contradiction that one call found the element, and a later one did not find it yet."""
+    """Build the contradiction that one call found an element before another shows it still absent."""
     late_text = _begin_text(late, element.value)
-    text = f"{show(element.value)} had been {_participle(early)} {origin(early)}, before {late_text}"
+    text = (
+        f"{show(element.value)} had already been {_participle(early)} {origin(early)} before "
+        f"{late_text}"
+    )
     return Contradictory(text, *(early, late, *element.adds, *others))
 
 
@@ -325,7 +337,7 @@ def _never_added(element: Element, call: Call) -> Contradictory:
 
 
 def _participle(call: Call) -> str:
-    """What the call did with an element that was there: added, removed, read or found."""
+    """Return what the call did with a present element: added, removed, read or found."""
     f, _, result = call.action
     if f in ("add", "remove") and result is not Frozen.FALSE:
         return "added" if f == "add" else "removed"
@@ -333,7 +345,7 @@ def _participle(call: Call) -> str:
 
 
 def _begin_text(call: Call, value: Any) -> str:
-    """When a call began that shows that the value was not there yet, as text."""
+    """Describe the start of a call that shows that the value was not yet present."""
     f, _, result = call.action
     action_text = f"to add {show(value)}"
     if f != "add" or result is Frozen.TRUE:

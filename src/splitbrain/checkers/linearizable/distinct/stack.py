@@ -1,24 +1,26 @@
-"""Last in, first out: decides stacks of distinct elements in O(n log n).
+"""Decide stacks of distinct elements in O(n log n).
 
-An element whose push and pop overlap can be pushed and popped at one point, whatever else is there.
-Any other is certainly inside from the end of its push until the begin of its pop.  Points at which no
-element is certainly inside split the history into independent parts (``contents``).  Within a part, one
-element contains all others: its push can precede every other call, and its pop can follow them.  Any
-such element will do, since the others are linearizable if all are.  If there is none, the part is not
-linearizable, nor are its first element, its last one, and a chain between them:
+An element whose push and pop overlap can be pushed and popped at a single point, whatever else is
+on the stack.  Any other element is certainly inside from the end of its push until the begin of its
+pop.  Points at which no element is certainly inside split the history into independent parts (see
+``contents``).  Within a part, one element must contain all others: its push can precede every other
+call, and its pop can follow them.  Any such element can be chosen, because the other elements are
+linearizable if the whole part is.  If there is no such element, the part is not linearizable.
+Neither is the subset made of its first element, its last element and a chain between them:
 
     p0  |-push 1-|               |-pop 1-|
     p1             |-push 2-|                |-pop 2-|     neither contains the other
 
-So elements are removed from the outside to the inside, and from left to right, which is the order of
-the pushes in a linearization.  The search for the outermost one also takes time for each push that is
-open then.
+Elements are therefore removed from the outside in and from left to right, which is the order of the
+pushes in a linearization.  Finding the outermost element also takes time proportional to the number
+of pushes that are open at that point.
 
-**Pops of unknown outcome** may have taken any element that no known pop returned.  Such an element must
-have left before an element below it was popped, or before the stack was found empty, which gives it a
-deadline.  If too few of these pops had begun by some deadline, the history is not linearizable.  Else
-the element with the soonest deadline goes to the first pop, and so on.  That is not the only choice, so
-it can prove a history linearizable, but not the contrary.
+**Indeterminate pops** may have taken any element that no completed pop returned.  Such an element
+must have left before an element below it was popped, or before the stack was found empty, which
+gives it a deadline.  If too few of these pops had begun by some deadline, the history is not
+linearizable.  Otherwise the element with the earliest deadline is assigned to the first pop, and so
+on.  This is not the only possible assignment, so it can prove that a history is linearizable, but
+not that it is not.
 """
 
 from __future__ import annotations
@@ -46,10 +48,10 @@ from splitbrain.checkers.linearizable.prepare import OPEN, Call, Calls
 
 
 def stack_order(calls: Calls) -> list[Call] | None:
-    """A linearization; None if an element was pushed twice, or if other pops may have taken some.
+    """Return a linearization, or None if an element was pushed twice or the pops are ambiguous.
 
     Raises:
-        Contradictory: there is none.
+        Contradictory: there is no linearization.
     """
     contents = contents_of(calls, "push")
     if contents is None:
@@ -61,7 +63,7 @@ def stack_order(calls: Calls) -> list[Call] | None:
 
 
 def _with_unknown_pops(contents: Contents) -> list[Call] | None:
-    """A linearization, if pops of unknown outcome may have taken elements; None if none is found."""
+    """Look for a linearization in which indeterminate pops take elements, or return None."""
     elements, empty_pops = contents.elements, contents.empty_takes
     _nested_order(elements, empty_pops)
     missing = _puts_by_deadline(contents)
@@ -86,10 +88,10 @@ def _with_unknown_pops(contents: Contents) -> list[Call] | None:
 
 
 def _puts_by_deadline(contents: Contents) -> list[tuple[int, Call]]:
-    """The puts of elements that no known pop returned, and by when each element must have left.
+    """Return the puts of elements that no completed pop returned, each with its deadline.
 
-    Above an element that is certainly inside, it must leave before that one is gone; and it must leave
-    before the end of a pop that found nothing.
+    An element above one that is certainly inside must leave before that one does.  It must also
+    leave before the end of any pop that found nothing.
     """
     intervals = sorted((e.inside_from, e.gone_from, e.inside_until) for e in contents.elements)
     empty_pops = sorted((call.begin, call.end) for call in contents.empty_takes)
@@ -119,7 +121,7 @@ def _puts_by_deadline(contents: Contents) -> list[tuple[int, Call]]:
 
 
 class _MaxTree:
-    """A segment tree that finds the latest of the first times; any time can be removed."""
+    """A segment tree that finds the latest time in a prefix of a list, and supports removal."""
 
     def __init__(self, times: Sequence[int]) -> None:
         self.size = 1 << len(times).bit_length()
@@ -128,7 +130,7 @@ class _MaxTree:
             self.tree[node] = max(self.tree[2 * node], self.tree[2 * node + 1])
 
     def latest_of_first(self, count: int) -> int:
-        """The latest of the first ``count`` times."""
+        """Return the latest of the first ``count`` times."""
         tree, node, latest = self.tree, count + self.size, -1
         while node > 1:
             if node & 1 and tree[node - 1] > latest:
@@ -148,7 +150,7 @@ class _MaxTree:
 
 
 def _nested_order(elements: Sequence[Element], empty_pops: Sequence[Call]) -> list[Call]:
-    """A linearization of the calls of these elements, and of those that found nothing."""
+    """Return a linearization of the calls of these elements and of the pops that found nothing."""
     points = deque(empty_points(elements, empty_pops))
     lasting_elements = sorted(
         (e for e in elements if e.inside_from < e.inside_until), key=lambda e: e.inside_from
@@ -182,16 +184,17 @@ def _pop_placement(element: Element) -> list[tuple[int, Call]]:
 
 
 def _outer_first(elements: Sequence[Element]) -> Iterator[tuple[int, int, Element]]:
-    """Each element after those that contain it, from left to right.
+    """Yield each element after those that contain it, from left to right.
 
     Args:
-        elements: sorted by ``inside_from``.
+        elements: the elements, sorted by ``inside_from``.
 
     Yields:
-        The positions between which all remaining elements of its part are, and the element.
+        The range of positions that holds all remaining elements of the element's part, and the
+            element.
 
     Raises:
-        Contradictory: no element contains all others of its part.
+        Contradictory: no element contains all others in its part.
     """
     begins = [item.inside_from for item in elements]
     ends = _MaxTree([item.inside_until for item in elements])
@@ -220,7 +223,7 @@ def _outer_first(elements: Sequence[Element]) -> Iterator[tuple[int, int, Elemen
 
 
 def _not_nested(part: Sequence[Element]) -> Contradictory:
-    """The contradiction of the first element, the last one, and the fewest that fill the gap."""
+    """Build the contradiction from the first and last elements, and the fewest that connect them."""
     first = longest = part[0]
     chain = [first]
     for item in part:
@@ -239,7 +242,7 @@ def _not_nested(part: Sequence[Element]) -> Contradictory:
         )
     names = ", ".join(item.name for item in chain[:-1])
     return Contradictory(
-        f"at each moment {names} or {longest.name} was on the stack, but none of them can have been "
-        "pushed first and popped last",
+        f"the stack always held {names} or {longest.name}, so one of them must have been "
+        "pushed first and popped last, but none can have been",
         *calls,
     )

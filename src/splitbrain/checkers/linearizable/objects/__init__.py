@@ -1,27 +1,27 @@
-"""Objects that programs share: queues, a stack, a set, locks, a counter, several registers.
+"""Models of shared objects: queues, a stack, a set, locks, a counter and multiple registers.
 
 Each is a :class:`.SequentialObject` with actions ``(f, value, result)``.  The result is ANY if the
-outcome is unknown, or says nothing:
+outcome is unknown or the response carries no information:
 
 =========  =========================  ============================================================
 family     action                     result
 =========  =========================  ============================================================
 ``queue``  ``("enqueue", v, ANY)``
-..         ``("dequeue", None, r)``   the element; None if the queue was empty; ANY
+..         ``("dequeue", None, r)``   the element, None if the queue was empty, or ANY
 ``stack``  ``("push", v, ANY)``
-..         ``("pop", None, r)``       as of a dequeue
-``set``    ``("add", v, r)``          whether it was new: Frozen.TRUE, Frozen.FALSE or ANY
-..         ``("remove", v, r)``       whether it was there, likewise
-..         ``("contains", v, r)``     likewise
-..         ``("read", None, r)``      all elements, a frozenset
-``lock``   ``("acquire", o, ANY)``    ``o`` is the owner (ANY if unknown); None for a mutex
+..         ``("pop", None, r)``       the element, None if the stack was empty, or ANY
+``set``    ``("add", v, r)``          whether v was new: Frozen.TRUE, Frozen.FALSE or ANY
+..         ``("remove", v, r)``       whether v was present: Frozen.TRUE, Frozen.FALSE or ANY
+..         ``("contains", v, r)``     whether v was present: Frozen.TRUE or Frozen.FALSE
+..         ``("read", None, r)``      all elements, as a frozenset
+``lock``   ``("acquire", o, ANY)``    ``o`` is the owner (ANY if unknown), or None for a mutex
 ..         ``("release", o, ANY)``
 =========  =========================  ============================================================
 
-Only these models have a family, which tells fast algorithms that they may decide: ``fifo-queue``,
-``stack``, ``sequential-set``, ``mutex``, ``lock``, and ``unordered-queue``, whose family is its name
-and whose actions are those of a queue.  Their first state, ``model.init()``, is empty unless the user
-gave another one: ``()``, and ``frozenset()`` for a set.
+A model's family selects the fast algorithms that can decide it.  Only ``fifo-queue``, ``stack``,
+``sequential-set``, ``mutex``, ``lock`` and ``unordered-queue`` have one.  The family of
+``unordered-queue`` is its own name, and its actions are those of a queue.  Unless the user gives an
+initial state, these models start empty: ``model.init()`` is ``()``, or ``frozenset()`` for a set.
 
     >>> queue = OBJECTS["fifo-queue"]()
     >>> state = queue.step(queue.init(), ("enqueue", 3, ANY))
@@ -70,4 +70,4 @@ OBJECTS: Final[Mapping[str, type[SequentialObject]]] = {
         UnorderedQueue,
     )
 }
-"""By name; made without arguments, or with another first state: ``FifoQueue(initial=[1, 2])``."""
+"""The model classes by name.  Most accept an initial state, as in ``FifoQueue(initial=[1, 2])``."""

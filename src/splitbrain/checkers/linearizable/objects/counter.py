@@ -1,4 +1,4 @@
-"""A counter whose every read is linearizable."""
+"""The model of a linearizable counter."""
 
 from __future__ import annotations
 
@@ -25,14 +25,14 @@ from splitbrain.history.op import Op
 
 
 class Counter(BundledObject):
-    """add, read: each read returns the sum of what was added before it.
+    """A counter with add and read.  Each read returns the sum of all earlier adds.
 
     An add may return the new sum.  An add of nil adds 1.
 
     Args:
-        initial: the sum before any operation.
-        nil_reads: what a read of None means: ``value``, the counter does not exist, which counts as 0;
-            ``wildcard``, any value, as in Knossos's histories.
+        initial: the sum before the first operation.
+        nil_reads: what a read of None means.  With ``value``, the counter does not exist and counts
+            as 0.  With ``wildcard``, it may have any value, as in Knossos's histories.
     """
 
     name = "counter"
@@ -55,13 +55,13 @@ class Counter(BundledObject):
         return (state + value, state + value) if f == "add" else (state, state)
 
     def step(self, state: State, action: Action) -> State | None:
-        """A counter that does not exist counts as 0."""
+        """Apply an action.  A read of a counter that does not exist counts as 0."""
         return super().step(
             state, ("read", None, 0) if action == ("read", None, None) else action
         )
 
     def action(self, invoke: Op, completion: Op | None) -> Action | None:
-        """The result of an add is the new sum, or ANY."""
+        """Return the action of a call.  The result of an add is the new sum, or ANY."""
         action = super().action(invoke, completion)
         if action is None:
             return None
@@ -70,7 +70,7 @@ class Counter(BundledObject):
             return None if result is None and self._wildcard else (f, None, result)
         added = 1 if invoke.value is None else invoke.value
         if not _is_number(added):
-            raise unusable(invoke, self.name, "the value of an add is a number")
+            raise unusable(invoke, self.name, "the value of an add must be a number")
         if is_refusal(invoke, completion):
             return None
         if completion is None or result is ANY:
@@ -79,7 +79,7 @@ class Counter(BundledObject):
         return f, added, result if is_sum else ANY
 
     def split(self, history: History) -> Mapping[Any, History]:
-        """Each key is a counter.  If one add returned a sum, so did those that repeat their request."""
+        """Split by key.  If any add returned a sum, responses equal to their request are also sums."""
         adds = _numeric_adds(history)
         if any(invoke.value != end.value for invoke, end in adds):
             marked = {
@@ -97,7 +97,9 @@ class Counter(BundledObject):
                 _is_number(end.value) or is_acknowledgement(invoke, end)
             ):
                 raise unusable(
-                    end, self.name, "an add returns the new sum, its request, or nil"
+                    end,
+                    self.name,
+                    "an add must return the new sum, the value of its request, or nil",
                 )
         amounts = [invoke.value for invoke, _ in history.invocations() if invoke.f == "add"]
         adds = _numeric_adds(history)
@@ -105,7 +107,10 @@ class Counter(BundledObject):
         if only_grows and any(invoke.value != end.value for invoke, end in adds):
             for _, end in adds:
                 if end.value == self.initial:
-                    remedy = "it looks like the sum before the add; record the sum after it"
+                    remedy = (
+                        "it looks like the sum before the add. Record the sum after the add "
+                        "instead"
+                    )
                     raise unusable(end, self.name, remedy)
         return self
 

@@ -1,10 +1,11 @@
-"""Locks and a semaphore.
+"""Models of locks and of a semaphore.
 
-An ``acquire`` or ``release`` that returned false had no effect.  The owner of a lock is the process, or
-whom the values of its operations name.  Anybody may release a mutex or a semaphore.
+An ``acquire`` or ``release`` that returned false had no effect.  The owner of a lock is the
+process, unless the values of its operations name an owner.  Any process may release a mutex or a
+semaphore.
 
-A value is a single name or number, or a map with the entries of FIELDS.  Jepsen's Hazelcast test gives
-each request an id, and names the owner only in the response:
+A value is a single name or number, or a map with the entries in FIELDS.  Jepsen's Hazelcast test
+gives each request an ID, and names the owner only in the response:
 
     {:type :invoke, :f :acquire, :value "r1"}
     {:type :ok,     :f :acquire, :value {:client "c0", :fence 1, :uid "r1"}}
@@ -38,11 +39,11 @@ from splitbrain.history.history import History, freeze
 from splitbrain.history.op import Op
 
 _AT_LEAST: Final = "at least"
-"""In the state of a fenced lock: the holder's fence is not known exactly."""
+"""Marks a state of a fenced lock in which only a lower bound of the holder's fence is known."""
 
 
 class Mutex(BundledObject):
-    """acquire, release: in turn, by whomever."""
+    """A lock without owners.  Acquires and releases must alternate, whichever process calls them."""
 
     name = "mutex"
     family: str | None = "lock"
@@ -50,27 +51,27 @@ class Mutex(BundledObject):
     initial: Any = ()
 
     def __init__(self) -> None:
-        """It is free at first."""
+        """Create a mutex that is initially free."""
 
     def apply(self, state: Any, f: str, value: Any) -> tuple[Any, Any] | None:
-        """The states are ``()`` and ``(owner,)``."""
+        """Apply an operation.  The state is ``()`` or ``(owner,)``."""
         if f == "acquire":
             return None if state else ((value,), ANY)
         return ((), ANY) if state and _may_be_same(state[0], value) else None
 
     def action(self, invoke: Op, completion: Op | None) -> Action | None:
-        """See the table in :mod:`.objects`."""
+        """Return the action of a call, as described in :mod:`.objects`."""
         action = super().action(invoke, completion)
         if action is None or is_refusal(invoke, completion):
             return None
         return invoke.f, self.owner(invoke), ANY
 
     def owner(self, invoke: Op) -> Any:
-        """Who acquires or releases it; None if that does not matter."""
+        """Return the owner on whose behalf the call is made, or None if owners are irrelevant."""
         return None
 
     def observes(self, action: Action) -> bool:
-        """To succeed, an acquire must find it free, and a release must find it held."""
+        """Return True, because every successful acquire or release depends on the lock's state."""
         return True
 
     def for_file(self, history: History) -> Mutex:
@@ -83,7 +84,7 @@ class Mutex(BundledObject):
         return self
 
     def _operations(self, history: History) -> list[tuple[Op, Op]]:
-        """The successful operations, except those whose response only repeats a name."""
+        """Return the successful operations, except those whose response only repeats a name."""
         return [
             (invoke, end)
             for invoke, end in succeeded(history)
@@ -100,8 +101,8 @@ class Mutex(BundledObject):
         raise unusable(
             end,
             self.name,
-            "it must be nil, true, false (refused), the value of the request, or a map such as "
-            '{"client": "c1"}; for a fence, use --model fenced-lock',
+            "it must be nil, true, false (rejected), the value of the request, or a map "
+            'such as {"client": "c1"}. If it is a fence, use --model fenced-lock',
         )
 
     def _check_entries(self, op: Op) -> None:
@@ -115,7 +116,7 @@ class Mutex(BundledObject):
 
 
 class Lock(Mutex):
-    """acquire, release: one owner at a time, who alone can release it."""
+    """A lock with acquire and release that has one owner at a time.  Only the owner can release it."""
 
     name = "lock"
 
@@ -124,10 +125,11 @@ class Lock(Mutex):
         return invoke.process if name is None else name
 
     def split(self, history: History) -> Mapping[Any, History]:
-        """Each key is a lock of its own.
+        """Split by key, because each key is a separate lock.
 
         Raises:
-            BadOperation: only some operations name an owner, so it is unknown which belong together.
+            BadOperation: only some operations name an owner, so it is unclear which belong
+                together.
         """
         parts = super().split(with_owners_of_responses(history))
         for part in parts.values():
@@ -139,14 +141,14 @@ class Lock(Mutex):
                     raise BadOperation(
                         invoke,
                         f"the {with_owner.f} at event {with_owner.index} names the owner "
-                        f"{with_owner.value!r}, and the {without_owner.f} at event "
-                        f"{without_owner.index} names none: name it in the values of all invocations, "
-                        "or in none, and the process counts",
+                        f"{with_owner.value!r}, but the {without_owner.f} at event "
+                        f"{without_owner.index} names no owner. Name the owner in every "
+                        "invocation, or in none to make the process the owner",
                     )
         return parts
 
     def for_file(self, history: History) -> Mutex:
-        """If the responses have fences, they are checked too."""
+        """Return the model for a file, which also checks fences if the responses have them."""
         has_fences = any(fence_of(end) for _, end in self._operations(history))
         if has_fences and not isinstance(self, FencedLock):
             fenced = _ReentrantFencedLock if isinstance(self, ReentrantLock) else FencedLock
@@ -155,12 +157,12 @@ class Lock(Mutex):
 
 
 class ReentrantLock(Lock):
-    """acquire, release: the owner may acquire it again, and releases it as often."""
+    """A lock that its owner can acquire again, and must then release the same number of times."""
 
     name, family = "reentrant-lock", None
 
     def apply(self, state: Any, f: str, value: Any) -> tuple[Any, Any] | None:
-        """The states are ``()`` and ``(owner, how often)``."""
+        """Apply an operation.  The state is ``()`` or ``(owner, hold count)``."""
         owner, times = state or (value, 0)
         if not _may_be_same(owner, value) or (f == "release" and not times):
             return None
@@ -169,9 +171,9 @@ class ReentrantLock(Lock):
 
 
 class FencedLock(Lock):
-    """acquire, release: one owner at a time, and each acquire returns a larger fence than those before.
+    """A lock for which each acquire returns a fence that is larger than all earlier ones.
 
-    The fence is the value of the response, or its entry ``fence``, which a release may repeat.
+    The fence is the value of the response, or its entry ``fence``.  A release may repeat it.
     """
 
     name, family = "fenced-lock", None
@@ -179,7 +181,10 @@ class FencedLock(Lock):
     versions_all_calls = True
 
     def step(self, state: Any, action: Action) -> State | None:
-        """The states are ``(fence,)`` and ``(fence, owner)``; an unknown fence is at least the next."""
+        """Apply an action.  The state is ``(fence,)`` or ``(fence, owner)``.
+
+        An unknown fence is at least one greater than the previous fence.
+        """
         f, owner, fence = action
         last_fence, *holder = state
         if f == "release":
@@ -193,7 +198,7 @@ class FencedLock(Lock):
         return (fence, owner) if fence > last_fence else None
 
     def action(self, invoke: Op, completion: Op | None) -> Action | None:
-        """The result is the fence, ANY if that is unknown."""
+        """Return the action of a call.  Its result is the fence, or ANY if that is unknown."""
         action = super().action(invoke, completion)
         if action is None or completion is None or completion.type != "ok":
             return action
@@ -205,7 +210,7 @@ class FencedLock(Lock):
                 fence = completion.value
             if fence is not None and type(fence) is not int:
                 raise unusable(
-                    completion, self.name, "the fence of an acquire is a whole number"
+                    completion, self.name, "the fence of an acquire must be an integer"
                 )
         return action if fence is None else (*action[:2], fence)
 
@@ -213,7 +218,7 @@ class FencedLock(Lock):
         return super().split(with_fences_as_entries(history))
 
     def observes(self, action: Action) -> bool:
-        """Without fences only ``lock`` can be checked."""
+        """Return whether the call has a fence.  Without fences, only ``lock`` can be checked."""
         return action[2] is not ANY
 
     def _check_bare_response(self, end: Op) -> None:
@@ -226,13 +231,13 @@ class FencedLock(Lock):
 
 
 class _ReentrantFencedLock(FencedLock):
-    """The owner may acquire it again, and gets the same fence or a larger one."""
+    """A fenced lock that its owner can acquire again, receiving the same fence or a larger one."""
 
     name = "reentrant-lock"
     initial: Any = ((-1,), 0)
 
     def step(self, state: Any, action: Action) -> State | None:
-        """The states are those of a fenced lock, and how often it is held."""
+        """Apply an action.  The state is that of a fenced lock, paired with the hold count."""
         lock, times = state
         f, owner, fence = action
         times_after = times + (1 if f == "acquire" else -1)
@@ -249,7 +254,10 @@ class _ReentrantFencedLock(FencedLock):
 
 
 class Semaphore(Mutex):
-    """acquire, release: one permit, or the number given; the first state is the number of permits."""
+    """A semaphore whose initial state is its number of permits.
+
+    An acquire or release takes or returns one permit, or the number given as its value.
+    """
 
     name, family = "semaphore", None
     initial: Any = None
@@ -261,32 +269,34 @@ class Semaphore(Mutex):
         if type(self.initial) is not int or self.initial < 1:
             given = "" if self.initial is None else f", not {excerpt(self.initial)}"
             raise RequestError(
-                f"the first state of a semaphore is its number of permits{given}: give --initial 2, or "
-                "Semaphore(initial=2)"
+                f"the initial state of a semaphore must be its number of permits{given}. Use "
+                "--initial 2, or Semaphore(initial=2)"
             )
         return self.initial
 
     def apply(self, state: Any, f: str, value: Any) -> tuple[Any, Any] | None:
-        """The states are the numbers of free permits; the value None is one permit."""
+        """Apply an operation.  The state is the number of free permits, and None means one permit."""
         free_permits = state + (value or 1) * (-1 if f == "acquire" else 1)
         return (free_permits, ANY) if 0 <= free_permits <= self.initial else None
 
     def action(self, invoke: Op, completion: Op | None) -> Action | None:
-        """A request that is text names the client, which does not matter."""
+        """Return the action of a call.  A string in the request names the client and is ignored."""
         action = super().action(invoke, completion)
         permits = entry(invoke, "permits")
         if permits is None and not isinstance(invoke.value, str | dict):
             permits = invoke.value
         if permits is not None and (type(permits) is not int or permits < 1):
             raise unusable(
-                invoke, self.name, 'it is a number of permits from 1, or a name such as "c1"'
+                invoke,
+                self.name,
+                'it must be a positive number of permits, or a name such as "c1"',
             )
         if action is None:
             return None
         granted = entry(completion, "permits")
         if completion is not None and granted not in (None, permits or 1):
             raise unusable(
-                completion, self.name, f"its request is for {permits or 1}", "permits"
+                completion, self.name, f"the request was for {permits or 1}", "permits"
             )
         return invoke.f, None if permits == 1 else permits, ANY
 
@@ -305,7 +315,7 @@ def _may_be_same(owner: Any, other: Any) -> bool:
 
 
 def _fits(state: tuple[Any, ...], fence: int) -> bool:
-    """Whether the holder of a fenced lock may have this fence."""
+    """Return whether the holder of a fenced lock can have this fence."""
     return bool(fence >= state[0] if state[2:] else fence == state[0])
 
 
@@ -316,7 +326,7 @@ FIELDS: Final = ("client", "owner", "fence", "permits", "uid")
 
 
 def entry(op: Op | None, name: str) -> Any:
-    """An entry of the event's value, or else the extra field of that name; None if it has neither."""
+    """Return an entry of the event's value, or else the ``ext`` field of that name, or None."""
     if op is None:
         return None
     if isinstance(op.value, dict) and name in op.value:
@@ -325,7 +335,7 @@ def entry(op: Op | None, name: str) -> Any:
 
 
 def requested_owner(invoke: Op) -> Any:
-    """The owner that a request names; None if it names none."""
+    """Return the owner that a request names, or None."""
     if invoke.ext is None and not isinstance(invoke.value, dict):
         return freeze(invoke.value)
     owner = _stated_owner(invoke)
@@ -335,7 +345,7 @@ def requested_owner(invoke: Op) -> Any:
 
 
 def _stated_owner(op: Op | None) -> Any:
-    """The owner that an event names by an entry."""
+    """Return the owner that an event names in a ``client`` or ``owner`` entry."""
     if op is None or (op.ext is None and not isinstance(op.value, dict)):
         return None
     for fields in (op.value, (op.ext or {}).get("debug")):
@@ -345,7 +355,7 @@ def _stated_owner(op: Op | None) -> Any:
 
 
 def has_request_ids(history: History) -> bool:
-    """Whether responses show that the values of requests are only ids."""
+    """Return whether the responses show that the values of requests are only IDs."""
     return any(
         invoke.value is not None and entry(end, "uid") == invoke.value
         for invoke, end in succeeded(history)
@@ -353,25 +363,25 @@ def has_request_ids(history: History) -> bool:
 
 
 def without_request_ids(history: History) -> History:
-    """The history without the values of requests, unless they are maps."""
+    """Return the history with the values of requests removed, unless they are maps."""
     requests = (op for op, _ in history.invocations() if not isinstance(op.value, dict))
     return with_replaced(history, {op.index: replace(op, value=None) for op in requests})
 
 
 def with_owners_of_responses(history: History) -> History:
-    """The history with the owner in each request, if responses name owners that requests do not.
+    """Copy owners from responses to requests, if responses name owners that requests do not.
 
-    An operation without such a response belongs to the one client of its process.  If there is none and
-    its outcome is unknown, its owner is ANY.
+    An operation without such a response belongs to the only client of its process.  If there is no
+    such client and the outcome is unknown, its owner is ANY.
 
     Raises:
-        BadOperation: an operation that succeeded has no owner, or two.
+        BadOperation: a successful operation has no owner, or two different owners.
     """
     stated = [(invoke, _stated_owner(end)) for invoke, end in succeeded(history)]
     stated = [(invoke, owner) for invoke, owner in stated if owner is not None]
     if not stated and has_request_ids(history):
         ids = [requested_owner(invoke) for invoke, _ in history.invocations()]
-        if len(set(ids)) == len(ids):  # no value is used twice, so none is an owner
+        if len(set(ids)) == len(ids):  # no value is used twice, so the values are not owners
             return without_request_ids(history)
     if all(owner == requested_owner(invoke) for invoke, owner in stated):
         return history
@@ -420,24 +430,24 @@ def with_fences_as_entries(history: History) -> History:
 
 
 def fence_of(op: Op) -> int | None:
-    """The entry ``fence`` of an event.  In a map, 0 is Hazelcast's way to write none."""
+    """Return the ``fence`` entry of an event.  In a map, Hazelcast writes 0 for no fence."""
     fence = entry(op, "fence")
     if fence is not None and (type(fence) is not int or fence < 0):
         field = None if type(op.value) is int else "fence"
-        raise unusable(
-            op, "fenced-lock", "a fence is a whole number that is not negative", field
-        )
+        raise unusable(op, "fenced-lock", "a fence must be a non-negative integer", field)
     return None if fence == 0 and isinstance(op.value, dict) else fence
 
 
 def require_known_entries(invoke: Op, end: Op, model: str) -> None:
-    """Raise BadOperation for an entry that no lock has, or one that contradicts the request."""
+    """Raise BadOperation for an entry that locks do not have, or that contradicts the request."""
     for op in (invoke, end):
         for name in op.value if isinstance(op.value, dict) else ():
             if name not in FIELDS:
-                raise unusable(op, model, f"a map may have {', '.join(FIELDS)}", name)
+                raise unusable(
+                    op, model, f"the only allowed entries are {', '.join(FIELDS)}", name
+                )
         if freeze(entry(op, "owner")) not in (None, _stated_owner(op)):
-            raise unusable(op, model, "it differs from the client", "owner")
+            raise unusable(op, model, 'it differs from the field "client"', "owner")
     request_id = entry(invoke, "uid") if isinstance(invoke.value, dict) else invoke.value
     uid = entry(end, "uid")
     if (
@@ -445,4 +455,4 @@ def require_known_entries(invoke: Op, end: Op, model: str) -> None:
         and uid != request_id
         and freeze(request_id) != _stated_owner(end)
     ):
-        raise unusable(end, model, f"its request has the id {excerpt(request_id)}", "uid")
+        raise unusable(end, model, f"the request has the ID {excerpt(request_id)}", "uid")

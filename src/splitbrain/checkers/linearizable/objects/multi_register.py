@@ -1,4 +1,4 @@
-"""Several registers that one operation reads and writes at one moment."""
+"""The model of several registers that one operation reads and writes atomically."""
 
 from __future__ import annotations
 
@@ -22,12 +22,12 @@ _KINDS: Final = {"r": "r", "read": "r", "w": "w", "write": "w"}
 
 
 class MultiRegister(BundledObject):
-    """txn: reads and writes of several registers at one moment, such as [["r", "x", 1], ["w", "y", 2]].
+    """Registers that a txn reads and writes atomically, as in [["r", "x", 1], ["w", "y", 2]].
 
     Args:
         initial: a map from register to value.  The key "1" also sets register 1.
-        nil_reads: what a read of None means: ``value``, nothing was written there; ``wildcard``, any
-            value, as in Knossos's histories.
+        nil_reads: what a read of None means.  With ``value``, the register was never written.  With
+            ``wildcard``, it may have any value, as in Knossos's histories.
     """
 
     name = "multi-register"
@@ -44,7 +44,7 @@ class MultiRegister(BundledObject):
         return frozenset(self.as_value(list(values.items())))
 
     def step(self, state: Any, action: Action) -> State | None:
-        """The states are sets of pairs, a register and its value."""
+        """Apply an action.  The state is a set of (register, value) pairs."""
         values = dict(state)
         for kind, register, value in action[1]:
             if kind == "w":
@@ -56,13 +56,13 @@ class MultiRegister(BundledObject):
         return frozenset(values.items())
 
     def _first_value(self, register: Any) -> Any:
-        """The initial value of a numbered register, which JSON can only give under a text key."""
+        """Return the initial value of a numbered register, whose key in JSON can only be a string."""
         if not self.initial or type(register) is not int:
             return None
         return self.as_value(self.initial.get(str(register)))
 
     def action(self, invoke: Op, completion: Op | None) -> Action | None:
-        """The micro-operations, with what was read."""
+        """Return the action of a call: its micro-operations, including the values that were read."""
         action = super().action(invoke, completion)
         if action is None:
             return None
@@ -76,7 +76,8 @@ class MultiRegister(BundledObject):
             micro[: 2 + (micro[0] == "w")] for micro in completed_micros
         ]:
             raise BadOperation(
-                completion, f"{completion.value!r} is no answer to the txn {invoke.value!r}"
+                completion,
+                f"the response {completion.value!r} does not match the txn {invoke.value!r}",
             )
         steps = tuple(
             (f, x, ANY if f == "r" and v is None and self._wildcard else v)
@@ -95,12 +96,17 @@ class MultiRegister(BundledObject):
             if _is_bare(end):
                 is_unknown = end.value is None and self._wildcard
                 if not is_unknown and any(kind == "r" for kind, _, _ in requests):
-                    raise unusable(end, self.name, "a txn returns its reads with their values")
+                    raise unusable(
+                        end, self.name, "a txn must return its reads with their values"
+                    )
                 continue
             for (kind, _, value), result in zip(requests, self._micros(end), strict=False):
                 if kind == "r" and value and value != result[2]:
                     raise unusable(
-                        invoke, self.name, "a read is requested with nil, or its result"
+                        invoke,
+                        self.name,
+                        "in a request, the value of a read must be nil or the result of the "
+                        "read",
                     )
         return self
 
@@ -109,13 +115,14 @@ class MultiRegister(BundledObject):
         if not isinstance(micros, tuple) or not all(map(_is_micro, micros)):
             raise BadOperation(
                 op,
-                f'a txn is a list of ["r", register, value] and ["w", ...], not {op.value!r}',
+                'a txn must be a list of ["r", register, value] and ["w", register, value], '
+                f"not {op.value!r}",
             )
         return tuple((_KINDS[kind], *rest) for kind, *rest in self.as_value(op.value))
 
 
 def _is_bare(completion: Op) -> bool:
-    """Whether a response only acknowledges the txn."""
+    """Return whether a response only acknowledges the txn."""
     return completion.value is None or completion.value is True
 
 

@@ -1,8 +1,9 @@
-"""Queues and a stack: elements go in, and come out by an order or none.
+"""Models of queues and of a stack.
 
-A dequeue returns its element.  It found the queue empty if it returned nil, or failed with the error
-``empty``; so no element is nil.  An enqueue that returned false was refused.  A ``drain`` of a queue
-returns a list of elements, which it took one after another until the queue was empty.
+A dequeue returns its element.  It found the queue empty if it returned nil or failed with the error
+``empty``, so nil cannot be an element.  An enqueue that returned false was rejected.  A ``drain``
+of a queue returns the list of elements that it removed, one after another, until the queue was
+empty.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ from splitbrain.history.op import Op
 
 
 class FifoQueue(BundledObject):
-    """enqueue, dequeue, drain: the element that came first leaves first."""
+    """A first-in, first-out queue with enqueue, dequeue and drain."""
 
     name = "fifo-queue"
     family: str | None = "queue"
@@ -40,7 +41,7 @@ class FifoQueue(BundledObject):
         return self.first_elements()
 
     def first_elements(self) -> tuple[Any, ...]:
-        """Those that the queue holds before any operation, as if enqueued in this order."""
+        """Return the initial elements of the queue, in the order in which they count as enqueued."""
         elements = self.initial_elements()
         if None in elements:
             raise self.bad_initial("a list of elements other than nil")
@@ -52,13 +53,13 @@ class FifoQueue(BundledObject):
         return (state[1:], state[0]) if state else (state, None)
 
     def action(self, invoke: Op, completion: Op | None) -> Action | None:
-        """See the table in :mod:`.objects`."""
+        """Return the action of a call, as described in :mod:`.objects`."""
         insert, remove = self.functions
         if invoke.f not in self.functions:
             known = (*self.functions, "drain") if remove == "dequeue" else self.functions
             if invoke.f not in known or completion is not None:
                 raise unknown_function(invoke, f"model {self.name}", known)
-            return remove, None, ANY  # one step of a drain of unknown outcome
+            return remove, None, ANY  # one step of an indeterminate drain
         action = super().action(invoke, completion)
         if invoke.f == remove:
             if action is None:
@@ -67,7 +68,8 @@ class FifoQueue(BundledObject):
         if invoke.value is None:
             raise BadOperation(
                 invoke,
-                f"{insert} without a value: a {remove} of nil would mean that it is empty",
+                f"this {insert} has no value. An element cannot be nil, because a {remove} "
+                "that returns nil means that there was no element",
             )
         if action is None or is_refusal(invoke, completion):
             return None
@@ -79,16 +81,16 @@ class FifoQueue(BundledObject):
         elements = completion.value
         if not isinstance(elements, list | tuple):
             if completion.type == "ok" and elements is not None:
-                raise unusable(completion, self.name, "a drain returns a list of elements")
+                raise unusable(completion, self.name, "a drain must return a list of elements")
             elements = ()
         if any(element is None for element in elements):
-            raise unusable(completion, self.name, "no element of a queue is nil")
+            raise unusable(completion, self.name, "an element of a queue cannot be nil")
         if completion.type == "ok" or (completion.type == "fail" and _found_empty(completion)):
             elements = [*elements, None]
         return [("dequeue", None, self.as_value(element)) for element in elements]
 
     def left_over(self, actions: Sequence[Action]) -> int:
-        """The number of elements that may have been put in, and that no action returned."""
+        """Return the number of elements that may have been inserted and that no action returned."""
         elements = Counter(freeze(self.first_elements()))
         elements.update(element for _, element, _ in actions if element is not None)
         elements.subtract(result for _, element, result in actions if element is None)
@@ -108,7 +110,7 @@ def _found_empty(completion: Op | None) -> bool:
 
 
 class Stack(FifoQueue):
-    """push, pop: the element that came last leaves first."""
+    """A last-in, first-out stack with push and pop."""
 
     name, family = "stack", "stack"
     functions = ("push", "pop")
@@ -120,7 +122,7 @@ class Stack(FifoQueue):
 
 
 class UnorderedQueue(FifoQueue):
-    """enqueue, dequeue, drain: elements leave in any order, each once."""
+    """A queue with enqueue, dequeue and drain whose elements leave in any order, each only once."""
 
     name, family = "unordered-queue", "unordered-queue"
 
@@ -141,7 +143,7 @@ class UnorderedQueue(FifoQueue):
 
 
 class PriorityQueue(FifoQueue):
-    """enqueue, dequeue, drain: the least element leaves first; one may be [priority, element]."""
+    """A queue whose smallest element leaves first.  Elements are numbers or [priority, element]."""
 
     name, family = "priority-queue", None
 
@@ -149,13 +151,13 @@ class PriorityQueue(FifoQueue):
         state: State | None = ()
         for element in self.first_elements():
             if type(_priority(element)) not in (int, float):
-                raise self.bad_initial("a list of numbers or of [number, element]")
+                raise self.bad_initial("a list of numbers or of [number, element] pairs")
             state = self.step(state, ("enqueue", element, ANY))
         assert state is not None
         return state
 
     def step(self, state: Any, action: Action) -> State | None:
-        """The states are tuples of (priority, bag), with the least priority first."""
+        """Apply an action.  The state is a tuple of (priority, bag) pairs in ascending order."""
         f, element, result = action
         if f == "enqueue":
             priority = _priority(element)
@@ -172,10 +174,10 @@ class PriorityQueue(FifoQueue):
         return ((priority, remaining), *state[1:]) if remaining else state[1:]
 
     def is_needed_now(self, state: Any, action: Action, next_actions: Iterable[Action]) -> bool:
-        """Whether a call of unknown outcome may have to take effect before one of the next calls.
+        """Return whether an indeterminate call may have to take effect before one of the next calls.
 
-        Such an enqueue can wait for the dequeue that returns its element.  Such a dequeue can wait
-        until the least element is in the way of another dequeue.
+        An indeterminate enqueue can wait for the dequeue that returns its element.  An
+        indeterminate dequeue can wait until the smallest element blocks another dequeue.
         """
         results = [result for f, _, result in next_actions if f == "dequeue"]
         if action[0] == "enqueue":
@@ -185,14 +187,14 @@ class PriorityQueue(FifoQueue):
         )
 
     def action(self, invoke: Op, completion: Op | None) -> Action | None:
-        """As of other queues; priorities are numbers."""
+        """Return the action of a call, and check that its priority is a number."""
         action = super().action(invoke, completion)
         if action is None or action[0] == "dequeue":
             return action
         if type(_priority(action[1])) not in (int, float):
             raise BadOperation(
                 invoke,
-                "an element of a priority-queue is a number or [number, element], not "
+                "an element of a priority-queue must be a number or [number, element], not "
                 f"{invoke.value!r}",
             )
         return action
@@ -206,23 +208,23 @@ def _priority(element: Any) -> Any:
 
 
 Layer = tuple[frozenset[tuple[Any, int]], int]
-"""Pairs of an element and how often it is there; and the number of missing elements."""
+"""A set of (element, count) pairs, and the number of elements that unknown dequeues have removed."""
 
 Bag = tuple[Layer, ...]
-"""Empty if nothing can be left."""
+"""The layers, oldest first.  The tuple is empty if no element can be left."""
 
 
 def bag_put(bag: Bag, element: Any) -> Bag:
-    """The bag with one more element, which no earlier dequeue can have taken."""
+    """Return the bag with one more element, which no earlier dequeue can have taken."""
     if bag and bag[-1][1] == 0:
         return (*bag[:-1], (_with_count(bag[-1][0], element, 1), 0))
     return (*bag, (frozenset({(element, 1)}), 0))
 
 
 def bag_take(bag: Bag, element: Any) -> Bag | None:
-    """The bag without the element; None if it cannot be there.
+    """Return the bag without the element, or None if the element cannot be in it.
 
-    Of equal elements the newest is taken, because the fewest unknown dequeues can have taken it.
+    Among equal elements the newest is taken, because the fewest unknown dequeues can have taken it.
     """
     for i in reversed(range(len(bag))):
         elements, missing = bag[i]
@@ -233,12 +235,12 @@ def bag_take(bag: Bag, element: Any) -> Bag | None:
 
 
 def bag_take_any(bag: Bag) -> Bag:
-    """The bag after one more unknown dequeue, which finds nothing in an empty one.
+    """Return the bag after a dequeue with an unknown result.  An empty bag stays empty.
 
-    A dequeue without a known result took one of the elements that were there, and later results show
-    which it cannot have been.  So a bag is a tuple of layers ``(elements, taken)``, oldest first:
-    ``taken`` elements are missing, each from its layer or an older one.  All choices that are still
-    possible are one state.
+    Such a dequeue took one of the elements that were present, and later results show which ones it
+    cannot have taken.  A bag is therefore a tuple of layers ``(elements, taken)``, oldest first.
+    ``taken`` elements are missing, each from that layer or an older one.  A single state thus
+    represents all choices that are still possible.
 
     >>> bag = bag_take_any(bag_put(bag_put((), 1), 2))
     >>> bag_take(bag, 2) == bag_take(bag_put(bag_put((), 1), 2), 2)
@@ -261,7 +263,7 @@ def _with_count(
 
 
 def _normalized(layers: Sequence[Layer]) -> Bag | None:
-    """None if more is missing than was there; without the layers of which everything is missing."""
+    """Drop the layers that are entirely taken.  Return None if more was taken than was present."""
     remaining: list[Layer] = []
     present = missing = 0
     for elements, layer_missing in layers:

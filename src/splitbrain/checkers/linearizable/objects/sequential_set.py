@@ -1,4 +1,4 @@
-"""A set whose every read and answer is linearizable."""
+"""The model of a linearizable set."""
 
 from __future__ import annotations
 
@@ -23,14 +23,14 @@ _BOOLEANS: Final = (Frozen.TRUE, Frozen.FALSE)
 
 
 class SequentialSet(BundledObject):
-    """add, remove, contains, read: each answer fits one order of all operations.
+    """A linearizable set with add, remove, contains and read.
 
-    add and remove may return whether they changed the set.
+    An add or remove may return whether it changed the set.
 
     Args:
-        initial: the elements before any operation.
-        nil_reads: what a read of None means: ``value``, the set is empty; ``wildcard``, any elements,
-            as in Knossos's histories.
+        initial: the elements before the first operation.
+        nil_reads: what a read of None means.  With ``value``, the set is empty.  With ``wildcard``,
+            it may have any elements, as in Knossos's histories.
     """
 
     name, family = "sequential-set", "set"
@@ -54,7 +54,7 @@ class SequentialSet(BundledObject):
         return state, state if f == "read" else value in state
 
     def action(self, invoke: Op, completion: Op | None) -> Action | None:
-        """See the table in :mod:`.objects`."""
+        """Return the action of a call, as described in :mod:`.objects`."""
         action = super().action(invoke, completion)
         if action is None:
             return None
@@ -65,12 +65,12 @@ class SequentialSet(BundledObject):
             is_map = completion is not None and isinstance(completion.value, Mapping)
             if is_map or not isinstance(result, tuple | frozenset):
                 raise unusable(
-                    completion or invoke, self.name, "a read returns a list of elements"
+                    completion or invoke, self.name, "a read must return a list of elements"
                 )
             return f, None, frozenset(result)
         is_boolean = freeze(result) in _BOOLEANS
         if f == "contains" and not is_boolean:
-            remedy = f"contains returns true or false, not {excerpt(result)}"
+            remedy = f"contains must return true or false, not {excerpt(result)}"
             raise unusable(completion or invoke, self.name, remedy)
         is_echo = f != "contains" and freeze(result) == freeze(element)
         return f, element, result if is_boolean and not is_echo else ANY
@@ -86,5 +86,10 @@ class SequentialSet(BundledObject):
                 require_no_argument(invoke, end, self.name)
                 elements = freeze(end.value) if isinstance(end.value, list) else ()
                 if len(set(elements)) < len(elements):
-                    raise unusable(end, self.name, "it has an element twice; use --model set")
+                    raise unusable(
+                        end,
+                        self.name,
+                        "it contains an element twice. Use --model set to report duplicates "
+                        "as anomalies",
+                    )
         return self
