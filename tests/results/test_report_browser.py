@@ -303,7 +303,7 @@ def test_everything_is_within_reach_of_the_keyboard(visit: Open) -> None:
     assert controls <= reached
     page.locator("#strips").focus()
     page.keyboard.press("n")
-    wait_until(page, lambda: page.locator("#standing").inner_text().startswith("anomaly 1 of"))
+    wait_until(page, lambda: page.locator("#current").inner_text().startswith("anomaly 1 of"))
     assert page.locator("#detail").is_visible()
 
 

@@ -1,5 +1,6 @@
-"""What a run leaves behind: its directory, the verdict as a sentence, and one offline report.
+"""The outputs of a run: its directory, the text of its verdict, and a self-contained report.
 
-Nothing here decides a verdict: verdicts come from the checkers and are reported unchanged.  If a part
-of the report cannot be drawn, a note replaces it, and the other parts remain.
+This package never decides a verdict. Verdicts come from the checkers and are reported unchanged. If
+one part of the report cannot be rendered, a note replaces it and the rest of the report is
+unaffected.
 """

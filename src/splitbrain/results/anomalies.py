@@ -1,4 +1,4 @@
-"""What went wrong in a run: the anomalies of all checkers in one list, and uncaught exceptions."""
+"""Collects the anomalies of all checkers, and the uncaught exceptions of a run."""
 
 from __future__ import annotations
 
@@ -25,12 +25,12 @@ def _all_results(result: Result, name: str = "") -> Iterator[tuple[str, Result]]
 
 
 def leaves(result: Result) -> list[tuple[str, Result]]:
-    """Every result in ``result`` that is not itself composed, named by its path: ``keys/linear``."""
+    """Return the results that have no nested checkers, named by path, such as ``keys/linear``."""
     return [(name, inner) for name, inner in _all_results(result) if not inner.checkers]
 
 
 def findings(result: Result) -> tuple[ReportedAnomaly, ...]:
-    """All anomalies, each with the innermost checker that found it, the most telling first."""
+    """Return all anomalies, most informative first, each with its innermost checker."""
     by_identity: dict[tuple[str, str, tuple[int, ...]], ReportedAnomaly] = {}
     for name, inner in sorted(_all_results(result), key=lambda item: bool(item[1].checkers)):
         for anomaly in inner.anomalies:
@@ -44,7 +44,7 @@ def findings(result: Result) -> tuple[ReportedAnomaly, ...]:
 
 
 def count_found(result: Result) -> int:
-    """How many anomalies there are, including those that a checker counts but does not list."""
+    """Count all anomalies, including those that a checker counted but did not list."""
     counts = [
         (inner.stats.get("anomalies"), len(inner.anomalies)) for _, inner in leaves(result)
     ]
@@ -53,10 +53,10 @@ def count_found(result: Result) -> int:
 
 
 def failing_operation(anomaly: Anomaly, ops: Mapping[int, Op]) -> tuple[Op, Op] | None:
-    """The first and the last event of the operation that revealed the anomaly.
+    """Return the first and last event of the operation that revealed the anomaly.
 
-    This is the operation that the checker blames, else the last one of the evidence.
-    ``ops``: the events of the evidence, by index.
+    This is the operation that the checker blames, or else the last operation in the evidence.
+    ``ops`` holds the events of the evidence, by index.
     """
     evidence = [ops[index] for index in sorted(set(anomaly.ops)) if index in ops]
     if not evidence:
@@ -73,7 +73,7 @@ def failing_operation(anomaly: Anomaly, ops: Mapping[int, Op]) -> tuple[Op, Op] 
 
 
 def pick(history: Sequence[Op], indexes: Iterable[int]) -> dict[int, Op]:
-    """The events with these indexes, by index; positions in the history may differ from indexes."""
+    """Look up events by their index, which may differ from their position in the history."""
     unique_indexes = dict.fromkeys(indexes)
     ops = {
         index: history[index]
@@ -89,10 +89,11 @@ def pick(history: Sequence[Op], indexes: Iterable[int]) -> dict[int, Op]:
 def uncaught_exceptions(
     history: Iterable[Op], events: Iterable[Mapping[str, Any]]
 ) -> list[str]:
-    """A line for each exception that is a bug of a client, fault or background task, earliest first.
+    """List the exceptions caused by bugs in clients, faults or background tasks, in time order.
 
-    Errors of the network and of database drivers are not listed.  After an uncaught exception the run
-    goes on with an unknown outcome or without a fault, so its verdict may still be valid.
+    Network and database driver errors are not listed. After an uncaught exception, the run
+    continues with an indeterminate operation or without the fault, so its verdict may still be
+    valid.
 
     >>> ops = [
     ...     Op(time_ns=1, process=0, type="info", f="read", error="TimeoutError"),
@@ -110,7 +111,7 @@ def uncaught_exceptions(
 
 
 def background_exceptions(events: Iterable[Mapping[str, Any]]) -> list[tuple[int, str]]:
-    """Time and text of the exceptions outside of operations, which only a simulation records."""
+    """Return the time and text of exceptions outside operations. Only simulations record them."""
     return [
         (event["time_ns"], str(event.get("text")))
         for event in events

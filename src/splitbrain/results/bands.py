@@ -1,8 +1,7 @@
-"""Fault bands for readers: which nodes were hit, from when to when, and the observed effect.
+"""Describes fault intervals ("bands"): the affected nodes, the times and the observed effect.
 
-``checkers.bands`` derives the bands from the nemesis operations of the history; this module describes
-them in words.  If a history holds no nemesis operations, the bands come from the schedule that was
-carried out (``faults.jsonl``).
+``checkers.bands`` derives the intervals from the nemesis operations in the history. If a history
+has no nemesis operations, they come from the recorded schedule (``faults.jsonl``).
 """
 
 from __future__ import annotations
@@ -23,21 +22,22 @@ from splitbrain.results.text import and_list, key_text, plural
 
 
 class Application(msgspec.Struct, frozen=True, kw_only=True):
-    """One application of one fault.
+    """One injection of a fault.
 
     Attributes:
-        fault: its name, such as ``partition``.
-        id: joins start and stop, as the nemesis gave it; may be empty.
-        start_ns: when the nemesis began to apply it.
-        applied_ns: when it had been applied and observed, or None if that was not recorded.
-        end_ns: when it had been healed; None if it was never healed.
-        single: True if it was over at once, such as a clock jump.
-        targets: nodes.
-        parameters: such as ``{"cut": [["n1", "n2"]]}``.
-        proof: what was observed of each target: mappings with target, effective, masked, observed.
-        error: why the nemesis could not do it, if it could not.
-        ops: indexes of the start's two events.
-        tried: what the same run did without it, if that was tried.
+        fault: the fault's name, such as ``partition``.
+        id: the ID with which the nemesis pairs a start with its stop; may be empty.
+        start_ns: when the nemesis began to inject the fault.
+        applied_ns: when the fault had been injected and probed, or None if that was not recorded.
+        end_ns: when the fault had been healed, or None if it never was.
+        single: whether the fault is instantaneous, such as a clock jump.
+        targets: the affected nodes.
+        parameters: for example, ``{"cut": [["n1", "n2"]]}``.
+        proof: the proof of effect for each target, with the keys ``target``, ``effective``,
+            ``masked`` and ``observed``.
+        error: the error, if the nemesis could not inject the fault.
+        ops: the indexes of the two events of the start operation.
+        tried: the result of repeating the run without this fault, if that was done.
     """
 
     fault: str
@@ -54,20 +54,23 @@ class Application(msgspec.Struct, frozen=True, kw_only=True):
     tried: TriedFault | None = None
 
     def triggered(self, time_ns: int) -> bool:
-        """Whether it triggered an anomaly of that time: without it the same run had none by then."""
+        """Whether this fault triggered an anomaly at ``time_ns``.
+
+        It did if the same run without the fault had no anomaly up to that time.
+        """
         tried = self.tried
         return tried is not None and tried.clean and self.start_ns <= time_ns <= tried.until_ns
 
     def until_ns(self, horizon_ns: int) -> int:
-        """Where a chart ends it: at ``horizon_ns`` if it was never healed."""
+        """Return the end time for charts, which is ``horizon_ns`` if it was never healed."""
         return self.end_ns if self.end_ns is not None else max(horizon_ns, self.start_ns)
 
     @property
     def effect(self) -> str:
-        """``effective``, ``no-effect``, ``masked`` by another fault, or ``unproven``.
+        """``effective``, ``no-effect``, ``masked`` (by another fault) or ``unproven``.
 
-        One observation of no effect outweighs all others, as in the check that a verdict is earned; so
-        does a start that failed.
+        A failed injection, or a single probe that found no effect, outweighs all other
+        observations. The ``earned`` checker uses the same rule.
         """
         if self.error is not None:
             return "no-effect"
@@ -101,7 +104,7 @@ def _application(band: Band, history: History) -> Application:
 
 
 def _scheduled_applications(faults: Iterable[ScheduledFault]) -> list[Application]:
-    """The bands of a schedule: a stop ends the open fault with the same name and id."""
+    """Derive intervals from a schedule. A stop ends the active fault with the same name and ID."""
     applications: list[Application] = []
     open_faults: dict[tuple[str, str], int] = {}
     for fault in sorted(faults, key=lambda fault: fault.time_ns):
@@ -127,9 +130,9 @@ def bands_of(
     faults: Iterable[ScheduledFault] = (),
     tried_faults: Iterable[TriedFault] = (),
 ) -> tuple[Application, ...]:
-    """The faults of a history in order of their starts; those of ``faults`` if the history has none."""
+    """Return the fault intervals by start time, from ``faults`` if the history has none."""
     bands = []
-    # If events contradict each other, only the bands are lost.
+    # A history with mismatched events has no intervals, but can still be reported.
     with contextlib.suppress(Mispaired):
         is_paired = isinstance(history, History) and history.whole is history
         paired_history = cast(History, history) if is_paired else History(history)
@@ -146,7 +149,7 @@ def bands_of(
 
 
 def cut_links(band: Application) -> set[tuple[str, str]] | None:
-    """The directed links that a fault cut; None if it is no fault that cuts links."""
+    """Return the directed links that a fault cut, or None if the fault does not cut links."""
     cut = band.parameters.get("cut")
     if not isinstance(cut, list | tuple):
         return None
@@ -155,9 +158,9 @@ def cut_links(band: Application) -> set[tuple[str, str]] | None:
 
 
 def _sides(pairs: set[tuple[str, str]]) -> tuple[list[str], list[str]] | None:
-    """The two sides of a cut, if no node of one side can reach any node of the other.
+    """Return the two sides of a partition, if no node on one side can reach the other side.
 
-    For a cut in both directions the smaller side comes first, else the senders do.
+    The smaller side comes first for a two-way partition, and the senders for a one-way partition.
     """
     senders = sorted({a for a, _ in pairs})
     receivers = sorted({b for _, b in pairs})
@@ -178,7 +181,7 @@ def _sides(pairs: set[tuple[str, str]]) -> tuple[list[str], list[str]] | None:
 
 
 def _describe_cut(pairs: set[tuple[str, str]], all_nodes: Sequence[str] = ()) -> str:
-    """Cut links in words: which nodes could not reach which."""
+    """Describe which nodes could not reach each other."""
     if not pairs:
         return "no link was cut"
     sides = _sides(pairs)
@@ -193,16 +196,16 @@ def _describe_cut(pairs: set[tuple[str, str]], all_nodes: Sequence[str] = ()) ->
     first, second = map(and_list, sides)
     if set(all_nodes) == {*sides[0], *sides[1]}:  # name only the nodes of the smaller side
         if 1 < len(sides[1]) >= len(sides[0]):
-            second = "the others"
+            second = "the other nodes"
         elif len(sides[0]) > len(sides[1]):
-            first = "the others"
+            first = "the other nodes"
     if not two_way:
-        return f"nothing passed from {first} to {second}"
-    return f"{first} {'was' if len(sides[0]) == 1 else 'were'} cut off from {second}"
+        return f"messages from {first} to {second} were dropped"
+    return f"{first} {'was' if len(sides[0]) == 1 else 'were'} partitioned from {second}"
 
 
 def target_label(band: Application) -> str:
-    """The nodes that a fault hit, short enough for a chart."""
+    """Name the nodes that a fault affected, briefly enough for a chart."""
     pairs = cut_links(band)
     if band.targets or pairs is None:
         return " ".join(band.targets)
@@ -217,21 +220,22 @@ def target_label(band: Application) -> str:
 
 CONSEQUENCES: Final = {
     "kill": "killed",
-    "power": "without power",
+    "power": "powered off",
     "pause": "paused",
-    "oom": "out of memory and killed",
-    "cpu": "short of CPU time",
+    "oom": "killed for running out of memory",
+    "cpu": "starved of CPU time",
     "disk-full": "out of disk space",
-    "bit-flip": "restarted with a flipped bit in its data",
+    "bit-flip": "restarted with a flipped bit on disk",
     "truncate": "restarted with truncated data",
 }
-"""What these faults did to the nodes that they hit."""
+"""The effect of each fault on its targets, worded to follow "n1 was"."""
 
 
 def describe(band: Application, nodes: Sequence[str] = ()) -> str:
-    """A band in words, in the past tense, such as ``n2 was cut off from n1 and n3``.
+    """Describe a fault in the past tense, such as ``n2 was partitioned from n1 and n3``.
 
-    ``nodes``: all nodes of the testbed, so that one side of a cut can be called *the others*.
+    If ``nodes`` lists all nodes of the testbed, one side of a partition is called "the other
+    nodes".
     """
     cut = cut_links(band)
     if cut is not None and band.parameters["cut"]:
@@ -244,9 +248,9 @@ def describe(band: Application, nodes: Sequence[str] = ()) -> str:
 
 
 def describe_parameters(band: Application, *, cut: bool = True) -> str:
-    """The parameters of a fault without its targets, such as ``delay_ms 120, jitter_ms 30``.
+    """Describe the parameters of a fault, such as ``delay_ms 120, jitter_ms 30``.
 
-    ``cut=False`` leaves out the cut links, for callers that also print :func:`describe`.
+    ``cut=False`` omits the cut links, for callers that also print :func:`describe`.
     """
     links = cut_links(band) if cut else None
     parts = [] if links is None else [_describe_cut(links)]
@@ -257,10 +261,10 @@ def describe_parameters(band: Application, *, cut: bool = True) -> str:
 
 
 def first_success_ns(history: Iterable[Op], moments_ns: Sequence[int]) -> list[int | None]:
-    """For each moment, when the first client operation that was *invoked* after it succeeded.
+    """For each given time, return when the first operation *invoked* after it succeeded.
 
-    An operation that was invoked before a heal says nothing about the time after it: counting its
-    completion would make recovery look faster than it was.
+    Operations invoked before a heal are ignored, because counting their completions would make
+    recovery look faster than it was.
     """
     success_ns: list[int | None] = [None] * len(moments_ns)
     invoked: dict[int, int] = {}
@@ -279,11 +283,11 @@ def first_success_ns(history: Iterable[Op], moments_ns: Sequence[int]) -> list[i
     return success_ns
 
 
-# --- scheduled faults that a run left out ---------------------------------------------------------
+# --- scheduled faults that a run skipped ----------------------------------------------------------
 
 
 def left_out_counts(left_out: Iterable[LeftOut]) -> Mapping[str, int]:
-    """How many faults of each kind, such as ``{"loss": 2, "partition (one-way)": 1}``."""
+    """Count the skipped faults by kind, such as ``{"loss": 2, "partition (one-way)": 1}``."""
     return dict(sorted(Counter(map(_left_out_name, left_out)).items()))
 
 
@@ -293,7 +297,7 @@ def _left_out_name(left_out: LeftOut) -> str:
 
 
 def left_out_lines(spec: TestSpec | None) -> list[str]:
-    """A line for each reason why faults were left out; none if none were."""
+    """Return one line for each reason why scheduled faults were skipped."""
     reasons: dict[str, list[LeftOut]] = {}
     for fault in spec.left_out if spec is not None else ():
         reasons.setdefault(fault.why, []).append(fault)
@@ -302,5 +306,5 @@ def left_out_lines(spec: TestSpec | None) -> list[str]:
         counts_text = ", ".join(
             f"{name} {n}\u00d7" for name, n in left_out_counts(faults).items()
         )
-        lines.append(f"{plural(len(faults), 'scheduled fault')} left out: {counts_text}: {why}")
+        lines.append(f"skipped {plural(len(faults), 'scheduled fault')} ({counts_text}): {why}")
     return lines

@@ -4,14 +4,14 @@
     splitbrain export store/latest --format edn --key k3           one key, for Knossos
     splitbrain export history.edn --format jsonl                   for jq, pandas, splitbrain
 
-It reads every directory and every history file that ``check`` reads.  Nothing is lost,
-except that EDN leaves out the harness's own operations, which Elle and Knossos do not understand,
-unless the user asks for them.
+It accepts the same directories and history files as ``check``. The conversion is lossless, except
+that EDN omits the harness's internal operations by default, because Elle and Knossos do not
+understand them.
 
-Knossos and Elle take the client operations of one workload, and each completion with its value.
-Knossos gives an invocation the value of its ok completion, and requires a failed completion to repeat
-the invocation's value.  It checks a single object without keys, and its models have read, write and
-cas.
+Knossos and Elle expect the client operations of one workload, with a value on every completion.
+Knossos copies the value of an ok completion to its invocation, and requires a failed completion to
+repeat the invocation's value. It checks a single object without keys, and its models support read,
+write and cas.
 """
 
 from __future__ import annotations
@@ -42,18 +42,18 @@ FORMATS: Final = ("edn", "jsonl")
 _BATCH: Final = 4096
 
 HARNESS: Final = frozenset({REPLICAS, "dump", "phase", "probes"})
-"""The harness's own operations."""
+"""The harness's internal operations."""
 _READS: Final = frozenset({"read", "get", "txn"})
 _KNOSSOS: Final[Mapping[str, str]] = {"get": "read", "put": "write", "delete": "write"}
 _KEYS_SHOWN: Final = 8
 
 
 class Exported(msgspec.Struct, frozen=True, kw_only=True):
-    """What was written.
+    """A summary of an export.
 
     Attributes:
-        events: invocations and completions.
-        notes: for the user: what was left out, such as a truncated last line.
+        events: the number of invocations and completions written.
+        notes: messages for the user about omitted data, such as a truncated last line.
     """
 
     events: int
@@ -64,25 +64,28 @@ def export(
     path: Path,
     to: Path | TextIO,
     *,
-    format: str,  # noqa: A002 (the word of --format)
+    format: str,  # noqa: A002  # named after --format
     source: str = "auto",
     independent: bool | None = None,
     key: str | None = None,
     whole: bool = False,
 ) -> Exported:
-    """Write the history of a run directory or file.
+    """Export the history of a run directory or file.
 
     Args:
         path: the run directory or history file.
-        to: a file, which is replaced only once everything was written, or an open stream.
-        format: one of FORMATS.
-        source: the format of a history file, as for ``--format`` of ``check``.
-        independent: a file's values are ``[key value]``; None: its reads decide.
-        key: export only this key's operations, in EDN with plain values; written as JSON, or as text.
-        whole: keep the harness's own operations in EDN, too.
+        to: an open stream, or a file, which is replaced only after everything has been written.
+        format: one of ``FORMATS``.
+        source: the format of a history file, as in ``check --format``.
+        independent: whether the file's values are ``[key value]`` pairs. None detects this from its
+            reads.
+        key: export only the operations on this key, given as JSON or plain text. In EDN, their
+            values are written without the key.
+        whole: include the harness's internal operations in EDN.
 
     Raises:
-        RequestError: no such path, a malformed file, an unknown format, no such key.
+        RequestError: the path or key does not exist, the file is malformed, or the format is
+            unknown.
         HostError: ``to`` cannot be written.
     """
     if format not in FORMATS:
@@ -92,7 +95,10 @@ def export(
     notes = recorded.notes
     if key is not None:
         ops = of_key(recorded.history, key, plain=format == "edn")
-        notes += (f"of key {key} alone" + ", with plain values" * (format == "edn"),)
+        notes += (
+            f"only key {key} was exported"
+            + ", with values that do not include the key" * (format == "edn"),
+        )
     elif format == "edn":
         is_run_format = recorded.format == "jsonl" and not whole
         ops = for_jepsen(recorded.history) if is_run_format else ops
@@ -111,13 +117,15 @@ def _edn_notes(ops: Iterable[Op], left_out: int) -> tuple[str, ...]:
     if keys:
         count = "1 key" if len(keys) == 1 else f"{len(keys)} keys"
         notes.append(
-            f"each value is [key value], as in jepsen.independent, of {count}; Knossos takes one key "
-            "with plain values: --key KEY"
+            f"the history has {count}, so values are [key value] pairs, as in "
+            "jepsen.independent. For Knossos, export a single key with --key KEY"
         )
     else:
-        notes.append("values are plain: no operation has a key")
+        notes.append("no operation has a key, so values are not [key value] pairs")
     if left_out:
-        notes.append(f"{left_out} events of the harness itself are left out; --all keeps them")
+        notes.append(
+            f"omitted {left_out} internal events of the harness; use --all to include them"
+        )
     return tuple(notes)
 
 
@@ -130,7 +138,7 @@ def _source(path: Path, source: str) -> tuple[Path, str]:
     path = path if is_run(path) else latest_test(path)
     if not is_run(path):
         return find_test(path).history, source
-    read_spec(path / "spec.json")  # refuses what a newer version wrote
+    read_spec(path / "spec.json")  # rejects runs written by a newer version
     return path / "history.jsonl", "jsonl"
 
 
@@ -159,7 +167,7 @@ def _replace(path: Path, ops: Iterable[Op], format_: str) -> None:
 
 
 def for_jepsen(history: History) -> list[Op]:
-    """The operations without the harness's own, each completion with key and value."""
+    """Drop the harness's internal operations, and give each completion a key and a value."""
     return [_with_invocation_value(op, history) for op in history if op.f not in HARNESS]
 
 
@@ -177,12 +185,13 @@ def _with_invocation_value(op: Op, history: History) -> Op:
 
 
 def of_key(history: History, key: str, *, plain: bool) -> list[Op]:
-    """The operations of one key, with what the nemesis did.
+    """Return the operations on one key, together with the nemesis operations.
 
     Args:
-        history: a whole history.
-        key: as JSON, or the text that it is.
-        plain: as Knossos takes them: without the key, and by the names that its models know.
+        history: the complete history.
+        key: the key, as JSON or plain text.
+        plain: convert the operations for Knossos, by removing the key and using the function names
+            of its models.
 
     Raises:
         RequestError: no operation has that key.
@@ -212,8 +221,10 @@ def _find_key(history: History, key: str) -> Any:
         return key
     some_keys = ", ".join(str(key) for key in list(keys)[:_KEYS_SHOWN])
     ellipsis = " ..." if len(keys) > _KEYS_SHOWN else ""
-    known_keys = f"keys are {some_keys}{ellipsis}" if keys else "no operation has a key"
-    raise RequestError(f"--key {key}: no operation has it; {known_keys}")
+    known_keys = (
+        f"the keys are {some_keys}{ellipsis}" if keys else "its operations have no keys"
+    )
+    raise RequestError(f"--key {key}: the history has no such key; {known_keys}")
 
 
 def _without_key(op: Op) -> Op:

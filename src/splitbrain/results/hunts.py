@@ -1,4 +1,4 @@
-"""What hunts find, and what they print for other programs: plain data, kept in ``hunt.json``."""
+"""The findings of hunts, as stored in ``hunt.json``, and related ``--json`` outputs."""
 
 from __future__ import annotations
 
@@ -11,15 +11,15 @@ from splitbrain.contracts.spec import TestSpec
 
 
 class Shrunk(msgspec.Struct, frozen=True, kw_only=True):
-    """A smaller test, and its size.
+    """A test that has been shrunk, and its size.
 
     Attributes:
-        spec: repeats it.
-        faults: how many faults it injects.
-        nodes: how many it has.
-        operations: how many its clients carry out, with those of the final phase.
-        tries: how many tests were run to find it.
-        seconds: for all of them: of processor time if they were simulated.
+        spec: the spec that reproduces it.
+        faults: the number of faults it injects.
+        nodes: the number of nodes.
+        operations: the number of client operations, including the final phase.
+        tries: the number of tests that were run while shrinking.
+        seconds: the total time of those tests; CPU time if they were simulated.
     """
 
     spec: TestSpec
@@ -31,10 +31,10 @@ class Shrunk(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Cause(msgspec.Struct, frozen=True, omit_defaults=True, order=True):
-    """What failures have in common.
+    """The properties by which failures are grouped.
 
     Attributes:
-        detail: of a crash, its message without numbers.
+        detail: for a crash, its message with the numbers removed.
     """
 
     kind: str
@@ -48,32 +48,34 @@ class Cause(msgspec.Struct, frozen=True, omit_defaults=True, order=True):
 
 
 class Finding(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """Failures of one cause.
+    """A group of failures with the same cause.
 
     Attributes:
-        cause: what they have in common.
-        spec: repeats the first failure.
-        kinds: of all anomalies of that run.
-        sentence: the verdict in a sentence.
-        digest: SHA-256 of its history.
-        runs: how many runs have failed so.
-        after_s: the processor time that hunts had spent when it came.
-        failed: how many runs of that spec failed.
-        tried: of so many.
-        identical: it was repeated with the same history.
-        small: what is left of the run after shrinking.
-        directory: of the run that has the report.
-        command: runs that again.
-        test: the pytest file of the small run.
-        first_seen: the day on which it was found.
-        last_seen: the day on which it was last run.
-        gone: the day on which its run no longer failed; empty while it does.
+        cause: what the failures have in common.
+        spec: the spec that reproduces the first failure.
+        kinds: the kinds of all anomalies in that run.
+        sentence: the first line of the verdict.
+        details: the remaining lines of the verdict: the evidence and the totals.
+        digest: the SHA-256 of the run's history.
+        runs: the number of runs that failed with this cause.
+        after_s: the total CPU time that hunts had used when it was found.
+        failed: the number of runs of `spec` that failed.
+        tried: the total number of runs of `spec`.
+        identical: whether a rerun produced the same history.
+        small: the run after shrinking.
+        directory: the directory of the run that has the report.
+        command: the command that repeats that run.
+        test: the pytest file that reproduces the shrunk run.
+        first_seen: the date on which it was found.
+        last_seen: the date on which it was last run.
+        gone: the date on which its run stopped failing, or empty if it still fails.
     """
 
     cause: Cause
     spec: TestSpec
     kinds: tuple[str, ...] = ()
     sentence: str = ""
+    details: tuple[str, ...] = ()
     digest: str = ""
     runs: int = 1
     after_s: float = 0.0
@@ -90,12 +92,12 @@ class Finding(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     @property
     def key(self) -> str:
-        """Identifies the finding in the directory of hunts."""
+        """Identifies the finding in the hunt directory."""
         return finding_key(self.cause, self.spec)
 
     @property
     def faults(self) -> tuple[str, ...]:
-        """The names of the faults that the small run still needs."""
+        """The names of the faults that the shrunk run still needs."""
         scheduled = () if self.small is None else self.small.spec.schedule
         starts = (fault.f for fault in scheduled if fault.f.startswith("start-"))
         return tuple(sorted({name.removeprefix("start-") for name in starts}))
@@ -108,10 +110,10 @@ def finding_key(cause: Cause, spec: TestSpec) -> str:
 
 
 class PlaceCoverage(msgspec.Struct, frozen=True, kw_only=True):
-    """A rare state of the system, and how many runs have reached it.
+    """A coverage point (a rare state of the system), and how many runs have reached it.
 
     Attributes:
-        prevented: why no run is expected to; mostly empty.
+        prevented: the reason why no run is expected to reach it; usually empty.
     """
 
     name: str
@@ -121,19 +123,20 @@ class PlaceCoverage(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def is_missed(self) -> bool:
-        """Whether runs could reach it, and none has."""
+        """Whether the point is reachable but no run has reached it."""
         return not (self.runs or self.prevented)
 
 
 class Trial(msgspec.Struct, frozen=True, kw_only=True):
-    """How the hunt for a bug stands.
+    """The progress of the hunt for one seeded bug.
 
     Attributes:
-        bug: its name.
-        status: missed: not found in the time that it had; open: it has time left.
-        processor_s: until the first run that failed; that of all hunts if none did.
-        runs: how many there were.
-        finding: that run.
+        bug: the bug's name.
+        status: `found`, `missed` (not found within its time limit) or `open` (not found yet, but
+            time remains).
+        processor_s: the CPU time until the first failing run, or the total so far if no run failed.
+        runs: the number of runs.
+        finding: the first failing run.
     """
 
     bug: str
@@ -144,21 +147,22 @@ class Trial(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class HuntOutput(msgspec.Struct, frozen=True, kw_only=True):
-    """What ``hunt --json`` prints.
+    """The output of ``hunt --json``.
 
     Attributes:
         exit: the exit code.
-        seed: of the hunt.
-        seconds: that it took.
-        interrupted: the user ended it early.
-        runs: how many were judged.
-        simulated_seconds: the length of all runs; on real nodes their time.
-        processor_seconds: what they took.
-        undecided: how many runs had no verdict, by reason.
-        places: rare states of the system, and how many runs reached them.
-        never_reached: rare states that no hunt in this directory has reached.
-        findings: failures, by cause, with those of earlier hunts that were tried again.
-        directory: what hunts know.
+        seed: the seed of the hunt.
+        seconds: the wall-clock duration of the hunt.
+        interrupted: whether the user stopped it early.
+        runs: the number of runs that were checked.
+        simulated_seconds: the total length of all runs, in simulated time (real time on real
+            nodes).
+        processor_seconds: the CPU time of all runs.
+        undecided: the number of undecided runs, by reason.
+        places: the number of runs that reached each coverage point.
+        never_reached: the coverage points that no hunt in this directory has reached.
+        findings: failures grouped by cause, including those of earlier hunts that were rerun.
+        directory: the directory in which hunts store their state.
     """
 
     exit: int
@@ -176,11 +180,11 @@ class HuntOutput(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class SelftestOutput(msgspec.Struct, frozen=True, kw_only=True):
-    """What ``selftest --json`` prints.
+    """The output of ``selftest --json``.
 
     Attributes:
         exit: the exit code.
-        bugs: how the hunt for each of them stands.
+        bugs: the progress of the hunt for each seeded bug.
     """
 
     exit: int
@@ -188,13 +192,13 @@ class SelftestOutput(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Difference(msgspec.Struct, frozen=True, kw_only=True):
-    """The first event that differs, as both histories have it; None where a history has ended.
+    """The first event at which two histories differ.
 
     Attributes:
-        index: of the event.
-        stored: its line in history.jsonl.
-        repeated: the line of this run.
-        why: what may be the cause.
+        index: the index of the event.
+        stored: its line in the stored history.jsonl, or null if that history has ended.
+        repeated: its line in the replayed history, or null if that history has ended.
+        why: the likely cause of the difference.
     """
 
     index: int
@@ -204,16 +208,16 @@ class Difference(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ReplayOutput(msgspec.Struct, frozen=True, kw_only=True):
-    """What ``replay --json`` prints.
+    """The output of ``replay --json``.
 
     Attributes:
-        outcome: whether the history is the same; on real nodes, the verdict.
-        events: how many events were compared; 0 on real nodes.
-        difference: None if the histories are the same, or on real nodes.
-        before: on real nodes, the verdict of the stored run, with the kinds of its anomalies.
-        now: that of its repetition.
-        partial: why not the whole history was compared; mostly empty.
-        run: the new run directory, on real nodes.
+        outcome: whether the histories are the same. On real nodes, only the verdicts are compared.
+        events: the number of events compared; 0 on real nodes.
+        difference: the first difference; null if the histories are the same, and on real nodes.
+        before: on real nodes, the verdict and anomaly kinds of the stored run.
+        now: on real nodes, the verdict and anomaly kinds of the replay.
+        partial: the reason why only part of the history was compared; usually empty.
+        run: on real nodes, the directory of the new run.
     """
 
     outcome: Literal["same", "different"]

@@ -1,14 +1,15 @@
-"""Lines of the nodes' logs around given moments of a test.
+"""Extracts the lines of node logs around given times in a test.
 
-A log line begins with its time, in one of three formats:
+A log line starts with a timestamp in one of three formats:
 
-    12.345678 started          seconds of the test (the simulator)
-    04:50:12.345678 n1 ...     the machine's time of day, UTC (minitikv's processes)
+    12.345678 started          seconds since the test began (the simulator)
+    04:50:12.345678 n1 ...     time of day, UTC (minitikv's processes)
     2026-11-25T04:50:12.345Z   date and time, UTC
 
-The latter two are converted to times of the test by ``started_wall_ns``: the machine's clock at time 0,
-which a substrate reports as an event of kind ``test-start``.  A line without a time belongs to the line
-before it.  Logs may be large: binary search finds the lines, and only a bounded part is read.
+The last two are converted to test time with ``started_wall_ns``, the wall-clock time at which the
+test began. A substrate reports that time in a ``test-start`` event. A line without a timestamp
+belongs to the preceding line. Logs can be large, so lines are located by binary search and only a
+bounded number of bytes is read.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from pathlib import Path
 from typing import Any, BinaryIO, NamedTuple
 
 MARGIN_NS = 2_000_000_000
-"""How long before and after a moment a line is of interest."""
+"""How much of a log to include before and after each time of interest."""
 
 _WINDOW_BYTES = 256 * 1024
 _PROBE_BYTES = 16 * 1024
@@ -36,14 +37,14 @@ TimeParser = Callable[[str], int | None]
 
 
 class LogLine(NamedTuple):
-    """One line: its time in the test, and its text without the time and the node's name."""
+    """A log line: its test time, and its text without the timestamp and node name."""
 
     time_ns: int
     text: str
 
 
 def started_wall_ns(events: Iterable[Mapping[str, Any]]) -> int | None:
-    """The machine's clock at the test's time 0; None if no event of the run reports it."""
+    """Return the wall-clock time at which the test began, or None if no event reports it."""
     for event in events:
         wall_ns, time_ns = event.get("wall_ns"), event.get("time_ns")
         if event.get("kind") == "test-start" and isinstance(wall_ns, int):
@@ -52,7 +53,7 @@ def started_wall_ns(events: Iterable[Mapping[str, Any]]) -> int | None:
 
 
 def windows_of(moments_ns: Iterable[int], margin_ns: int = MARGIN_NS) -> list[tuple[int, int]]:
-    """Time windows within ``margin_ns`` of any moment, disjoint and in order.
+    """Return disjoint, sorted windows that extend ``margin_ns`` around each given time.
 
     >>> windows_of([9, 1, 2], 2)
     [(-1, 4), (7, 11)]
@@ -70,7 +71,7 @@ def windows_of(moments_ns: Iterable[int], margin_ns: int = MARGIN_NS) -> list[tu
 def log_lines_around(
     directory: Path, moments_ns: Iterable[int], wall_ns: int | None = None
 ) -> dict[str, Sequence[LogLine]]:
-    """The lines near these moments, by node; files that cannot be read are left out."""
+    """Return the log lines near the given times, by node. Unreadable files are skipped."""
     windows = windows_of(moments_ns)
     by_node: dict[str, Sequence[LogLine]] = {}
     for path in sorted(directory.glob("*.log")) if windows and directory.is_dir() else ():
@@ -91,7 +92,7 @@ def log_lines_around(
 
 
 def _time_parser(wall_ns: int | None) -> TimeParser:
-    """Parses the time at the beginning of a line, and converts it to the time of the test."""
+    """Return a function that parses the timestamp of a line and converts it to test time."""
 
     def parse(line: str) -> int | None:
         if match := _SECONDS.match(line):
@@ -102,7 +103,7 @@ def _time_parser(wall_ns: int | None) -> TimeParser:
             hours, minutes, seconds = (int(part) for part in match.groups()[:3])
             time_of_day_ns = (hours * 3600 + minutes * 60 + seconds) * 1_000_000_000
             since_start_ns = time_of_day_ns + _fraction_ns(match[4]) - wall_ns % _DAY_NS
-            # Runs are shorter than half a day, and may pass midnight.
+            # A run may cross midnight, but lasts less than half a day.
             return (since_start_ns + _DAY_NS // 2) % _DAY_NS - _DAY_NS // 2
         if match := _DATE.match(line):
             return _date_ns(match) - wall_ns
@@ -165,7 +166,7 @@ def _offset_near(file: BinaryIO, size: int, start_ns: int, parse_time: TimeParse
 
 
 def _first_time(file: BinaryIO, offset: int, parse_time: TimeParser) -> int | None:
-    """The time of the first complete line with a time after ``offset``; None if none is near."""
+    """Return the first timestamp on a complete line after ``offset``, if there is one nearby."""
     file.seek(offset)
     lines = file.read(_PROBE_BYTES).decode("utf-8", errors="replace").splitlines()[1:]
     return next((time for line in lines if (time := parse_time(line[:80])) is not None), None)

@@ -1,12 +1,13 @@
-"""What clients saw in one run, and the figures and curves that follow from it.
+"""Client-side measurements of one run, and the figures and curves derived from them.
 
-Only the main phase counts, and times begin with it, so that several runs fit into one chart.  Two
-kinds of events report the requests that clients sent, and what a system measured itself:
+Only the main phase is measured, and times are relative to its start, so that several runs can share
+a chart. Two optional kinds of events provide further figures:
 
-    {"kind": "load", "bucket_ms": 100, "counts": [4, 7, ...]}       all clients, since the test began
-    {"kind": "gauge", "name": "stored-bytes", "value": 1234.0}      the last of a name counts
+    {"kind": "load", "bucket_ms": 100, "counts": [4, 7, ...]}
+    {"kind": "gauge", "name": "stored-bytes", "value": 1234.0}
 
-A run without them has no such figures.
+A ``load`` event counts the requests that all clients sent in each bucket since the test began. A
+``gauge`` event is a value measured by the system itself; the last one of each name is used.
 """
 
 from __future__ import annotations
@@ -26,17 +27,17 @@ Ints = npt.NDArray[np.int64]
 Floats = npt.NDArray[np.float64]
 
 GAUGE: Final = "gauge."
-"""The prefix of figures that a system measured itself."""
+"""The prefix of figures that the system measured itself."""
 BYTES: Final = "bytes"
-"""The unit of values that are written as sizes."""
+"""The unit of values that are formatted as sizes."""
 _SECOND_NS: Final = 1_000_000_000
 _TENTH_NS: Final = _SECOND_NS // 10
 _RECOVERED_SHARE: Final = 0.9
-"""Service has recovered when throughput is back to this share of the baseline."""
+"""The service has recovered when throughput returns to this fraction of the baseline."""
 
 
 class Figure(msgspec.Struct, frozen=True):
-    """One figure of a run: its title in tables, its meaning, and whether larger values are better."""
+    """The definition of a figure: its title, description and unit, and whether larger is better."""
 
     title: str
     words: str
@@ -48,28 +49,36 @@ FIGURES: Final[Mapping[str, Figure]] = {
     "throughput": Figure("throughput", "successful operations per second", "/s", larger=True),
     "p50-ms": Figure("p50", "median latency of successful operations", "ms"),
     "p99-ms": Figure("p99", "99th percentile of the latency of successful operations", "ms"),
-    "failed": Figure("failed", "operations that failed and took no effect"),
-    "unknown": Figure("unknown", "operations whose outcome is unknown"),
-    "tries": Figure("tries", "requests sent for each successful operation"),
-    "peak-load": Figure("peak load", "highest request rate in a tenth of a second", "/s"),
-    "outage-s": Figure("outage", "longest time without a success", "s"),
+    "failed": Figure("failures", "operations that failed without taking effect"),
+    "unknown": Figure("unknown outcomes", "operations whose outcome is unknown"),
+    "tries": Figure("attempts", "requests sent per successful operation"),
+    "peak-load": Figure("peak load", "highest request rate in any 100 ms interval", "/s"),
+    "outage-s": Figure("outage", "longest time without a successful operation", "s"),
     "kept": Figure(
-        "kept", "throughput under faults, as a share of the throughput before", larger=True
+        "relative throughput",
+        "throughput during faults, as a fraction of the throughput before the first fault",
+        larger=True,
     ),
-    "halved-s": Figure("halved", "time with less than half of the throughput before", "s"),
+    "halved-s": Figure(
+        "degraded time",
+        "time during which throughput was less than half of what it was before the first fault",
+        "s",
+    ),
     "recovery-s": Figure(
-        "recovery", "from the end of the outage until 90 % of the throughput is back", "s"
+        "recovery",
+        "time from the end of a fault until throughput is back to 90% of its earlier level",
+        "s",
     ),
-}  # fmt: skip
-"""Every figure but the gauges, in the order of the columns."""
+}
+"""All figures except gauges, in column order."""
 
 
 _UNITS: Final = {"ms": "ms", "s": "s", "percent": "%", "bytes": BYTES}
-"""The last word of a gauge's name -> its unit."""
+"""Maps the last word of a gauge's name to its unit."""
 
 
 def figure_of(name: str) -> Figure:
-    """The description of a figure; that of a gauge follows from its name.
+    """Return the definition of a figure. For a gauge, it is derived from the name.
 
     >>> figure_of("gauge.old-read-p99-ms").title, figure_of("gauge.old-read-p99-ms").unit
     ('old read p99', 'ms')
@@ -79,19 +88,20 @@ def figure_of(name: str) -> Figure:
     *words, last = name.removeprefix(GAUGE).split("-")
     unit = _UNITS.get(last, "") if words else ""
     title = " ".join(words if unit else [*words, last])
-    return Figure(title, f"{title}, last value reported by the system", unit)
+    return Figure(title, f"{title}, as last reported by the system", unit)
 
 
 class Measurements(msgspec.Struct, frozen=True, kw_only=True, eq=False):
-    """The main phase of one run; all times in ns since it began.
+    """Measurements of the main phase of one run. All times are in ns since the phase began.
 
     Attributes:
-        ok_start_ns: when each operation that succeeded was invoked, ascending.
-        ok_latency_ns: the latency of each of these.
-        start_ns: when each operation that ended was invoked, ascending, whatever its outcome.
-        latency_ns: the latency of each of these; callers wait for a timeout, too.
-        outages: times under a fault, disjoint and ascending.
-        request_counts: how many requests clients sent in each ``request_step_ns``; None if unknown.
+        ok_start_ns: the invocation time of each successful operation, ascending.
+        ok_latency_ns: the latency of each successful operation.
+        start_ns: the invocation time of each completed operation, whatever its outcome, ascending.
+        latency_ns: the latency of each completed operation, including time spent waiting for a
+            timeout.
+        outages: the intervals in which a fault was active, disjoint and ascending.
+        request_counts: the number of requests sent in each ``request_step_ns``, or None if unknown.
     """
 
     length_ns: int
@@ -113,7 +123,7 @@ class Measurements(msgspec.Struct, frozen=True, kw_only=True, eq=False):
 
 
 def measure(history: History, events: Iterable[Mapping[str, Any]] = ()) -> Measurements:
-    """What clients saw in a run."""
+    """Measure the main phase of a run."""
     phase_starts = phase_marks(history)
     last = history[-1].time_ns if len(history) else 0
     begin = phase_starts.get("main", 0)
@@ -162,9 +172,9 @@ def measure(history: History, events: Iterable[Mapping[str, Any]] = ()) -> Measu
 def _request_counts(
     events: Sequence[Mapping[str, Any]], begin: int, end: int
 ) -> tuple[Ints | None, int]:
-    """The numbers of requests in the main phase, and the length of the interval of each.
+    """Return the request count of each bucket in the main phase, and the length of a bucket.
 
-    The interval in which the main phase ends is left out: afterwards clients send faster.
+    The bucket in which the main phase ends is omitted, because clients send faster afterwards.
     """
     loads = (event for event in events if event["kind"] == "load")
     load = next(
@@ -178,7 +188,7 @@ def _request_counts(
 
 
 def figures_of(run: Measurements) -> dict[str, float]:
-    """The figures that a run has, by name, in the order of ``FIGURES``; gauges come last."""
+    """Compute the figures of a run, in the order of ``FIGURES``, followed by the gauges."""
     seconds, success_count = run.length_ns / _SECOND_NS, len(run.ok_start_ns)
     figures: dict[str, float] = {"failed": run.failed, "unknown": run.unknown}
     if seconds > 0:
@@ -208,7 +218,7 @@ def figures_of(run: Measurements) -> dict[str, float]:
 
 
 def _baseline(run: Measurements) -> float:
-    """Successes per second before the first outage; 0 without one, or if it came within a second."""
+    """Return the throughput before the first fault; 0 if there is none or it began within 1 s."""
     first_outage_ns = run.outages[0][0] if run.outages else 0
     if first_outage_ns < _SECOND_NS:
         return 0.0
@@ -218,14 +228,14 @@ def _baseline(run: Measurements) -> float:
 
 
 def _fault_throughput(run: Measurements) -> float:
-    """Successes per second during all outages together."""
+    """Return the average throughput while a fault was active."""
     success_counts = np.searchsorted(run.succeeded_ns, run.outages)
     length_ns = int(np.diff(run.outages).sum())
     return int(np.diff(success_counts).sum()) * _SECOND_NS / max(1, length_ns)
 
 
 def _halved_ns(run: Measurements, baseline: float) -> int:
-    """How long throughput was below half of the baseline since the first outage, in half seconds."""
+    """Return how long throughput was below half of the baseline, measured in half-second steps."""
     half_ns = _SECOND_NS // 2
     edges = np.arange(run.outages[0][0], run.length_ns + 1, half_ns)
     success_counts = np.diff(np.searchsorted(run.succeeded_ns, edges))
@@ -233,10 +243,11 @@ def _halved_ns(run: Measurements, baseline: float) -> int:
 
 
 def _recovery_ns(run: Measurements, baseline: float) -> int | None:
-    """The longest time from the end of an outage until a second with 90 % of the baseline begins.
+    """Return the longest recovery time after a fault.
 
-    If none does, the time until the end of the main phase counts.  None if no outage ends at least a
-    second before that.
+    Recovery lasts from the end of the fault until the start of the first second with 90% of the
+    baseline throughput, or until the end of the main phase if there is no such second. The result
+    is None unless a fault ends at least one second before the main phase does.
     """
     last_second_ns, success_ns = run.length_ns - _SECOND_NS, run.succeeded_ns
     outage_ends = np.array(
@@ -263,17 +274,17 @@ def _recovery_ns(run: Measurements, baseline: float) -> int | None:
 
 
 def curves_of(run: Measurements, step_ns: int, steps: int) -> dict[str, Floats]:
-    """Figures over time, one value for each of ``steps``; NaN if there is none.
+    """Compute figures over time, with one value per step, or NaN for a step without data.
 
-    A success counts in the step in which it completed, but its latency in the step in which it was
-    invoked: a caller in an outage waits from then on.
+    A successful operation counts toward throughput in the step in which it completed. Its latency
+    counts in the step in which it was invoked, because that is when the caller began to wait.
     """
     per_second = _SECOND_NS / step_ns
     successes = np.bincount(run.succeeded_ns // step_ns, minlength=steps)[:steps] * per_second
     latency = latency_curve(run.ok_start_ns, run.ok_latency_ns, step_ns, steps)
     curves = {"throughput": successes.astype(np.float64), "latency": latency}
     if run.request_counts is not None:
-        # A counting interval may span several steps, or a part of one: distribute its requests evenly.
+        # Buckets and steps need not align, so spread each bucket's requests evenly over its length.
         cumulated = np.concatenate(([0], np.cumsum(run.request_counts)))
         counted_ns = np.arange(len(cumulated)) * run.request_step_ns
         by_step = np.interp(np.arange(steps + 1) * step_ns, counted_ns, cumulated)
@@ -282,7 +293,7 @@ def curves_of(run: Measurements, step_ns: int, steps: int) -> dict[str, Floats]:
 
 
 def latency_curve(start_ns: Ints, latency_ns: Ints, step_ns: int, steps: int) -> Floats:
-    """The 99th percentile in ms of the operations that began in each step; NaN if none did."""
+    """Return the p99 latency in ms of the operations invoked in each step, or NaN if none were."""
     latency = np.full(steps, np.nan)
     bounds = np.searchsorted(start_ns // step_ns, np.arange(steps + 1))
     for step in np.flatnonzero(np.diff(bounds)):

@@ -1,22 +1,24 @@
-"""Removes old runs, drills and experiments from a store, by number, age or size, but no evidence.
+"""Removes old runs, drills and experiments by count, age or size, but keeps recent failures.
 
     retention = Retention(runs=20, days=14, size_bytes=2 << 30)
     pruned = prune(Path("store"), retention, now_s=..., dry_run=True)
-    for line in pruned.lines(): ...
+    for entry in pruned.removed: ...
 
-A run (``store/<workload>/<time>``) is removed as a whole, and so is a drill with all its runs
-(``store/drills/<name>/<time>``), or an experiment.  ``runs`` limits how many are kept of each name,
-``size_bytes`` the size of the whole store.  Never removed are
+A run (``store/<workload>/<time>``) is removed as a whole. So is a drill
+(``store/drills/<name>/<time>``) or an experiment, with all of its runs. ``runs`` limits the number
+kept for each name, and ``size_bytes`` limits the size of the results directory.
 
-- the newest run of each name, and what a ``latest`` link points to;
-- the latest failures of each name: the newest run that was not as expected, and the newest that was
-  invalid (a run: not valid; a drill: not passed).  Runs with seeded bugs are a group of their own, so
-  that a failure that was expected does not displace a real one;
-- what is unfinished or foreign: directories with other names, half-written, malformed, or written by a
-  newer version.  They are reported.
+The following are never removed:
 
-A directory is renamed before it is deleted, so that nobody finds half of it under its name.  What a
-killed pruning has left is removed by the next one.
+- The newest run of each name, and the target of a ``latest`` link.
+- The latest failures of each name: the newest run that was not valid, and the newest that was
+  invalid (for drills: not passed, and failed). Runs with seeded bugs form separate groups, so that
+  an expected failure does not displace a real one.
+- Directories that are unfinished, malformed, not named by splitbrain, or written by a newer
+  version. These are reported.
+
+A directory is renamed before it is deleted, so that readers never find a half-deleted run. If
+pruning is killed, the next pruning removes the leftovers.
 """
 
 from __future__ import annotations
@@ -44,12 +46,12 @@ _REMOVAL_PREFIX = ".pruned-"
 
 
 class Retention(msgspec.Struct, frozen=True, kw_only=True):
-    """How much is kept; None: no limit of that kind.
+    """A retention policy. None means no limit.
 
     Attributes:
-        runs: how many runs (drills) of each name, the newest ones.
-        days: for how many days.
-        size_bytes: size of the whole store.
+        runs: how many of the newest runs or drills to keep for each name.
+        days: the maximum age in days.
+        size_bytes: the maximum size of the results directory.
     """
 
     runs: int | None = None
@@ -58,14 +60,14 @@ class Retention(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Entry(msgspec.Struct, frozen=True, kw_only=True):
-    """One run or one drill that may be removed.
+    """A run, drill or experiment that is a candidate for removal.
 
     Attributes:
-        group: entries of one group are counted together; see the module.
-        time_s: when it began, in seconds since 1970.
-        failed: its result was not as expected.
-        invalid: it was invalid (a drill: failed) although that was not expected.
-        is_latest: a ``latest`` link points to it.
+        group: entries in the same group share one ``runs`` limit.
+        time_s: the start time, as a Unix timestamp.
+        failed: whether the result was not valid (for a drill, not passed).
+        invalid: whether the result was invalid (for a drill, failed).
+        is_latest: whether a ``latest`` link points to it.
     """
 
     path: Path
@@ -78,7 +80,7 @@ class Entry(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Pruned(msgspec.Struct, frozen=True, kw_only=True):
-    """What was removed (or would be), and, with the reason, what was left."""
+    """The entries that were removed (or would be), and a message for each one that was skipped."""
 
     removed: tuple[Entry, ...] = ()
     left: tuple[str, ...] = ()
@@ -90,19 +92,19 @@ class Pruned(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def prune(store: Path, keep: Retention, *, now_s: float, dry_run: bool = False) -> Pruned:
-    """Remove what need not be kept; ``left`` reports what cannot be removed."""
+    """Apply a retention policy. Directories that cannot be removed are reported in ``left``."""
     entries, other_bytes, problems = survey(store)
     chosen = choose(entries, keep, now_s=now_s, other_bytes=other_bytes)
     removed = []
     if not dry_run:
-        # What a killed pruning has left.
+        # Remove the leftovers of a pruning that was killed.
         for pattern in ("*", *(f"{kind}/*" for kind in _COLLECTIONS)):
             for path in store.glob(f"{pattern}/{_REMOVAL_PREFIX}*"):
                 shutil.rmtree(path, ignore_errors=True)
     for entry in chosen:
         problem = None if dry_run else _remove(entry.path)
         if problem:
-            problems.append(f"{entry.path}: cannot be removed: {problem}")
+            problems.append(f"cannot remove {entry.path}: {problem}")
         else:
             removed.append(entry)
     return Pruned(removed=tuple(removed), left=tuple(problems))
@@ -111,9 +113,9 @@ def prune(store: Path, keep: Retention, *, now_s: float, dry_run: bool = False) 
 def choose(
     entries: Sequence[Entry], keep: Retention, *, now_s: float, other_bytes: int = 0
 ) -> tuple[Entry, ...]:
-    """The entries to be removed, oldest first; a pure function.
+    """Select the entries to remove, oldest first, without touching the disk.
 
-    ``other_bytes``: size of what the store holds besides the entries.
+    ``other_bytes`` is the size of everything else in the results directory.
     """
     protected = _protected(entries)
     newest_first = sorted(entries, key=_age_order, reverse=True)
@@ -143,7 +145,7 @@ def _age_order(entry: Entry) -> tuple[float, str]:
 
 
 def _protected(entries: Sequence[Entry]) -> set[Path]:
-    """The newest, the newest failed and the newest invalid entry of each group, and the latest ones."""
+    """Return each group's newest, newest failed and newest invalid entry, and ``latest`` targets."""
     newest: dict[tuple[str, str], Path] = {}
     for entry in sorted(entries, key=_age_order):
         newest[entry.group, "any"] = entry.path
@@ -155,7 +157,7 @@ def _protected(entries: Sequence[Entry]) -> set[Path]:
 
 
 def survey(store: Path) -> tuple[tuple[Entry, ...], int, list[str]]:
-    """What a store holds: entries, the size of everything else, and what is left alone and why."""
+    """Return the entries, the size of all other directories, and why those are skipped."""
     entries: list[Entry] = []
     problems: list[str] = []
     other_bytes = 0
@@ -163,16 +165,16 @@ def survey(store: Path) -> tuple[tuple[Entry, ...], int, list[str]]:
         size = _size(directory)
         try:
             entry = _read_entry(directory, latest, inspect, size)
-        except _Untouchable as why:
-            problems.append(f"{directory}: {why}; left alone")
+        except _NotPrunable as why:
+            problems.append(f"skipped {directory}: {why}")
             other_bytes += size
         else:
             entries.append(entry)
     return tuple(entries), other_bytes, problems
 
 
-class _Untouchable(Exception):
-    """This directory is not to be touched."""
+class _NotPrunable(Exception):
+    """The directory must not be removed."""
 
 
 def _candidates(store: Path) -> Iterator[tuple[Path, Path, _Inspect]]:
@@ -186,7 +188,7 @@ def _candidates(store: Path) -> Iterator[tuple[Path, Path, _Inspect]]:
 
 
 def _directories(parent: Path) -> list[Path]:
-    """Its subdirectories, without links and hidden ones."""
+    """Return the subdirectories of ``parent``, except symlinks and hidden directories."""
     try:
         paths = sorted(parent.iterdir())
     except OSError:
@@ -201,7 +203,7 @@ def _directories(parent: Path) -> list[Path]:
 def _read_entry(directory: Path, latest: Path, inspect: _Inspect, size: int) -> Entry:
     time_s = began_s(directory.name)
     if time_s is None:
-        raise _Untouchable("not a name that splitbrain gives")
+        raise _NotPrunable("splitbrain does not create directories with this name")
     group, failed, invalid = inspect(directory)
     return Entry(
         path=directory,
@@ -219,39 +221,39 @@ class _Verdict(msgspec.Struct):
 
 
 def _inspect_run(directory: Path) -> tuple[str, bool, bool]:
-    """Group, failed and invalid of a finished run."""
+    """Return ``(group, failed, invalid)`` for a finished run."""
     try:
         spec = read_spec(directory / "spec.json")
     except NewerStore as error:
-        raise _Untouchable("written by a newer splitbrain") from error
+        raise _NotPrunable("it was written by a newer version of splitbrain") from error
     except MalformedFile as error:
-        raise _Untouchable("not a whole run (its spec.json cannot be read)") from error
+        raise _NotPrunable("the run is incomplete (its spec.json cannot be read)") from error
     if not (directory / "result.json").is_file() or not (directory / "report.html").is_file():
-        raise _Untouchable("not finished, or not judged")
+        raise _NotPrunable("the run has not finished or has not been checked")
     verdict = _decode(directory / "result.json", _Verdict).verdict
     group = "/".join([directory.parent.name, spec.system, *sorted(spec.bugs)])
     return group, verdict != "valid", verdict == "invalid"
 
 
 def _inspect_drill(directory: Path) -> tuple[str, bool, bool]:
-    """Group, failed and invalid of a finished drill."""
+    """Return ``(group, failed, invalid)`` for a finished drill."""
     if not (directory / "drill.json").is_file():
-        raise _Untouchable("not a whole drill (it has no drill.json)")
+        raise _NotPrunable("the drill is incomplete (it has no drill.json)")
     record = _decode(directory / "drill.json", DrillRecord)
     if not record.finished:
-        raise _Untouchable("a drill that is not finished")
+        raise _NotPrunable("the drill has not finished")
     counts = record.counts()
     failed = any(counts[status] for status in ("failed", "error", "unknown"))
     return f"{DRILLS}/{directory.parent.name}", failed, counts["failed"] > 0
 
 
 def _inspect_experiment(directory: Path) -> tuple[str, bool, bool]:
-    """Group, failed and invalid of a finished experiment."""
+    """Return ``(group, failed, invalid)`` for a finished experiment."""
     if not (directory / "experiment.json").is_file():
-        raise _Untouchable("not a whole experiment (it has no experiment.json)")
+        raise _NotPrunable("the experiment is incomplete (it has no experiment.json)")
     record = _decode(directory / "experiment.json", ExperimentRecord)
     if not record.finished:
-        raise _Untouchable("an experiment that is not finished")
+        raise _NotPrunable("the experiment has not finished")
     return f"{EXPERIMENTS}/{directory.parent.name}", record.exit != 0, record.exit == 1
 
 
@@ -259,14 +261,14 @@ _COLLECTIONS: Mapping[str, _Inspect] = {
     DRILLS: _inspect_drill,
     EXPERIMENTS: _inspect_experiment,
 }
-"""Directories of a store whose entries hold several runs each."""
+"""The subdirectories of a results directory whose entries contain several runs each."""
 
 
 def _decode(path: Path, kind: type[_T]) -> _T:
     try:
         return decode_record(path.read_bytes(), kind)
     except (OSError, msgspec.MsgspecError) as error:
-        raise _Untouchable(f"its {path.name} cannot be read") from error
+        raise _NotPrunable(f"its {path.name} cannot be read") from error
 
 
 def _points_to(link: Path, directory: Path) -> bool:
@@ -285,11 +287,11 @@ def _size(directory: Path) -> int:
 
 
 def _remove(path: Path) -> str | None:
-    """Remove a directory; returns the error, or None."""
-    doomed = path.with_name(f"{_REMOVAL_PREFIX}{path.name}")
+    """Remove a directory, and return an error message, or None on success."""
+    renamed = path.with_name(f"{_REMOVAL_PREFIX}{path.name}")
     try:
-        path.rename(doomed)
-        shutil.rmtree(doomed)
+        path.rename(renamed)
+        shutil.rmtree(renamed)
     except FileNotFoundError:
         return None  # another process has removed it
     except OSError as error:

@@ -1,15 +1,15 @@
-"""The run directory: a test writes its history there as it happens, and checks read it back.
+"""Writes and reads run directories. A test writes its history there while it runs.
 
 store/<workload>/<time>/
-    spec.json        the TestSpec; on sim it reproduces the run
-    history.jsonl    every operation, as it happened
-    faults.jsonl     the schedule of faults, as it happened
-    events.jsonl     what nodes reported about themselves
-    ci.json          the CI job that made it, with the commit of the tested code; only in CI
+    spec.json        the TestSpec, which is enough to reproduce a simulated run
+    history.jsonl    every operation, in order
+    faults.jsonl     the faults that were injected, as a schedule
+    events.jsonl     events reported by the nodes
+    ci.json          the CI job and the tested commit (only in CI)
     journal.jsonl    changes to the machine, and how to undo them (real substrates)
     logs/            one log per node
-    result.json      the verdict; derived from the files above, and can be derived again
-    report.html      likewise
+    result.json      the verdict, which can be recomputed from the files above
+    report.html      the report, which can also be regenerated
 store/latest -> the newest run
 """
 
@@ -36,13 +36,13 @@ from splitbrain.history.history import History
 from splitbrain.history.jsonl import JsonlWriter, read_history
 from splitbrain.history.op import NEMESIS, Op
 from splitbrain.results.stored_result import StoredResult, with_fields
-from splitbrain.results.verdict_text import verdict_sentence
+from splitbrain.results.verdict_text import verdict_text
 
 _TAIL_LINES = 40
 _TAIL_BYTES = 64 * 1024
 _STAMP = re.compile(r"(\d{8}T\d{6}\.\d{3})(-\d+)?")
 _LOCK_TRIES, _LOCK_WAIT_S = 500, 0.02
-"""A lock is held for milliseconds; if it takes ten seconds, its holder must be stuck."""
+"""Locks are held for milliseconds, so after ten seconds the holder is assumed to be stuck."""
 
 CI_FILE = "ci.json"
 _COMMIT = re.compile(r"[0-9a-fA-F]{7,64}")
@@ -51,12 +51,12 @@ _CI_TEXT_MAX = 1000
 
 
 class CiJob(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """The CI job that ran a test.  Text from outside: pages show it as text.
+    """The CI job that ran a test. The values are untrusted, so pages must escape them.
 
     Attributes:
-        commit: of the tested code, in hexadecimal digits.
-        branch: or the tag.
-        url: of the job's page.
+        commit: the ID of the tested commit, in hexadecimal.
+        branch: the branch or tag.
+        url: the URL of the job's page.
     """
 
     commit: str = ""
@@ -65,7 +65,7 @@ class CiJob(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 def ci_job(environment: Mapping[str, str]) -> CiJob | None:
-    """The job as GitHub Actions or GitLab describes it; None outside of CI.
+    """Read the job from GitHub Actions or GitLab environment variables; None outside CI.
 
     A malformed commit ID or URL is ignored.
 
@@ -78,7 +78,7 @@ def ci_job(environment: Mapping[str, str]) -> CiJob | None:
 
     def text(*names: str) -> str:
         value = next(filter(None, map(environment.get, names)), "")
-        # The environment may hold bytes that are not UTF-8.
+        # Environment variables may contain bytes that are not valid UTF-8.
         return value.encode(errors="replace").decode()[:_CI_TEXT_MAX]
 
     commit, url = text("GITHUB_SHA", "CI_COMMIT_SHA"), text("CI_JOB_URL")
@@ -96,13 +96,13 @@ def ci_job(environment: Mapping[str, str]) -> CiJob | None:
 
 
 class StoredRun(msgspec.Struct, frozen=True, kw_only=True):
-    """A run as read from disk.
+    """A run that has been read from disk.
 
     Attributes:
-        notes: what was left out while reading.
+        notes: messages about data that was skipped while reading.
         log_tails: the last lines of each node's log, by node.
         result: the verdict, if one was written.
-        ci: the CI job that made it.
+        ci: the CI job that ran the test.
     """
 
     path: Path
@@ -148,18 +148,18 @@ class RunRecorder:
         self._events = JsonlWriter(directory / "events.jsonl")
 
     def op(self, op: Op) -> None:
-        """One event of the history; the driver flushes within 10 ms."""
+        """Append an event to the history. The driver flushes it within 10 ms."""
         self._history.write(op)
 
     def fault(self, fault: ScheduledFault) -> None:
         self._faults.write(fault)
 
     def event(self, event: Mapping[str, Any]) -> None:
-        """One event that a node reported."""
+        """Append an event that a node reported."""
         self._events.write(event)
 
     def flush(self) -> None:
-        """Hand everything to the operating system."""
+        """Flush all buffers to the operating system."""
         self._history.flush()
         self._faults.flush()
         self._events.flush()
@@ -172,15 +172,15 @@ class RunRecorder:
 
 
 def create_run(store: Path, spec: TestSpec, *, ci: CiJob | None = None) -> Path:
-    """Create a new run directory with its spec, and point ``latest`` at it.
+    """Create a run directory with its spec.json, and point ``latest`` at it.
 
     Args:
-        store: the directory of the store.
-        spec: what is run.
-        ci: the CI job that makes it.
+        store: the results directory.
+        spec: the test to be run.
+        ci: the CI job that runs the test.
 
     Raises:
-        HostError: no permission, a full disk, or something in the way.
+        HostError: permission is denied, the disk is full, or a file is in the way.
     """
     with fresh_directory(store / spec.workload, store, "a run directory") as directory:
         (directory / "logs").mkdir()
@@ -192,15 +192,15 @@ def create_run(store: Path, spec: TestSpec, *, ci: CiJob | None = None) -> Path:
 
 @contextlib.contextmanager
 def fresh_directory(parent: Path, store: Path, what: str) -> Iterator[Path]:
-    """Create a unique directory named after the current time; on exit ``latest`` points at it.
+    """Create a unique directory named after the current time. On exit, point ``latest`` at it.
 
     Args:
-        parent: where to create it.
-        store: ``parent`` or a directory above it, which holds the link.
-        what: what an error calls the directory.
+        parent: where to create the directory.
+        store: the directory that contains the link, which is ``parent`` or one of its ancestors.
+        what: a description of the directory, for error messages.
 
     Raises:
-        HostError: no permission, a full disk, or something in the way.
+        HostError: permission is denied, the disk is full, or a file is in the way.
     """
     stamp = datetime.now(UTC).strftime("%Y%m%dT%H%M%S.%f")[:-3]
     try:
@@ -210,15 +210,15 @@ def fresh_directory(parent: Path, store: Path, what: str) -> Iterator[Path]:
         point_latest(store, directory)
     except OSError as error:
         raise HostError(
-            f"cannot make {what} below {store}: {error.strerror}; give another place with "
-            "--store DIR"
+            f"cannot create {what} in {store}: {error.strerror}. Choose another results "
+            "directory with --store DIR"
         ) from error
 
 
 def began_s(name: str) -> float | None:
-    """When a run, drill or experiment began, by its directory's name, in seconds since 1970.
+    """Parse the directory name of a run, drill or experiment into a Unix timestamp.
 
-    None if it is no name that splitbrain gives.
+    Return None if splitbrain did not generate the name.
 
     >>> began_s("20261222T044440.123-2"), began_s("backup")
     (1797914680.123, None)
@@ -238,11 +238,14 @@ def _make_unique(parent: Path, stamp: str) -> Path:
         except FileExistsError:
             continue
         return directory
-    raise HostError(f"{parent} holds a thousand runs of the same millisecond")
+    raise HostError(
+        f"cannot create a unique directory in {parent}: 1000 runs started in the same "
+        "millisecond"
+    )
 
 
 def point_latest(store: Path, directory: Path) -> None:
-    """Replace the link atomically, so that it is valid even if two runs do this at once."""
+    """Replace the ``latest`` link atomically, so that concurrent runs cannot break it."""
     new_link = store / f".latest-{os.getpid()}-{directory.name}"
     with contextlib.suppress(FileNotFoundError):
         new_link.unlink()
@@ -251,10 +254,10 @@ def point_latest(store: Path, directory: Path) -> None:
 
 
 def write_bytes(path: Path, data: bytes) -> None:
-    """Replace a file atomically: a reader sees the old content or the new.
+    """Replace a file atomically, so that readers see either the old or the new content.
 
     Raises:
-        HostError: no permission or a full disk.
+        HostError: permission is denied, or the disk is full.
     """
     new_file = path.with_name(f".{path.name}.{os.getpid()}")
     try:
@@ -267,18 +270,20 @@ def write_bytes(path: Path, data: bytes) -> None:
 
 
 def with_overview(result: Result, run: StoredRun) -> StoredResult:
-    """``result`` with the verdict sentence and the figures of the run.
+    """Add the text of the verdict and the figures of the run to ``result``.
 
-    Both need the whole history.  They are stored with the verdict so that listing runs is fast.
+    Both are computed from the whole history. Storing them keeps listing runs fast.
     """
     from splitbrain.results.measurements import figures_of, measure  # loads numpy
 
     figures: dict[str, float] = {}
-    # Malformed events of a plug-in must not cost the verdict.
+    # Malformed events from a plugin must not prevent the verdict from being stored.
     with suppress(Exception):
         figures = figures_of(measure(run.history, run.events))
-    sentence = verdict_sentence(result, run.history, run.spec, run.faults)
-    return with_fields(result, sentence=sentence, server=run.server, figures=figures)
+    text = verdict_text(result, run.history, run.spec, run.faults)
+    return with_fields(
+        result, sentence=text.sentence, details=text.details, server=run.server, figures=figures
+    )
 
 
 def write_result(directory: Path, result: Result) -> None:
@@ -292,10 +297,10 @@ def write_result(directory: Path, result: Result) -> None:
 
 @contextlib.contextmanager
 def locked(directory: Path) -> Iterator[None]:
-    """Hold a lock on a directory; this leaves no lock file behind.
+    """Hold a lock on a directory, without creating a lock file.
 
     Raises:
-        OSError: there is no such directory, or another process has held it for ten seconds.
+        OSError: the directory does not exist, or another process has held the lock for ten seconds.
     """
     handle = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
     try:
@@ -314,9 +319,9 @@ def locked(directory: Path) -> Iterator[None]:
 
 @contextlib.contextmanager
 def at_work(directory: Path) -> Iterator[None]:
-    """Show other processes that this one is writing the directory, until it ends or is killed.
+    """Mark a directory as being written, until the context exits or the process is killed.
 
-    If the file system has no locks, nobody sees it.
+    This has no effect on a file system without locks.
     """
     with contextlib.ExitStack() as stack:
         with contextlib.suppress(OSError):
@@ -325,18 +330,18 @@ def at_work(directory: Path) -> Iterator[None]:
 
 
 def _progress_lock(directory: Path) -> Path:
-    """The subdirectory to be locked: others lock the directory itself when they change a file in it."""
+    """Return the subdirectory to lock. The directory itself is locked for updates to its files."""
     return directory / ("logs" if is_run(directory) else "runs")
 
 
 def is_at_work(directory: Path) -> bool:
-    """Whether a process of this machine is writing the directory; never true of a copy."""
+    """Whether a process on this machine is writing to the directory. Never true for a copy."""
     try:
         handle = os.open(_progress_lock(directory), os.O_RDONLY | os.O_DIRECTORY)
     except OSError:
         return False
     try:
-        # A shared lock, so that two processes that test at once do not mistake each other for a writer.
+        # Use a shared lock, so that two concurrent checks do not mistake each other for a writer.
         fcntl.flock(handle, fcntl.LOCK_SH | fcntl.LOCK_NB)
     except BlockingIOError:
         return True
@@ -359,7 +364,7 @@ def read_run(path: Path) -> StoredRun:
     """Read a run directory.
 
     Raises:
-        MalformedFile: a file in it is malformed.
+        MalformedFile: one of its files is malformed.
         NewerStore: it was written by a newer version.
     """
     spec = read_spec(path / "spec.json")
@@ -389,8 +394,8 @@ def read_spec(path: Path) -> TestSpec:
     """Read a spec.json.
 
     Raises:
-        MalformedFile: it is missing, or is no spec.
-        NewerStore: a newer version wrote it.
+        MalformedFile: the file is missing or does not contain a valid spec.
+        NewerStore: it was written by a newer version.
     """
     try:
         data = path.read_bytes()
@@ -400,16 +405,17 @@ def read_spec(path: Path) -> TestSpec:
         raw = decode_record(data, dict[str, Any])
         if int(raw.get("format", FORMAT)) > FORMAT:
             raise NewerStore(
-                f"{path.parent}: written by a newer splitbrain (format {raw['format']}, this one "
-                f"reads up to {FORMAT}); upgrade splitbrain to read it"
+                f"{path.parent} was written by a newer version of splitbrain (format "
+                f"{raw['format']}; this version reads up to format {FORMAT}). Upgrade "
+                "splitbrain to read it"
             )
         return decode_record(data, TestSpec)
     except (msgspec.MsgspecError, ValueError, TypeError) as error:
-        raise MalformedFile(path, None, f"not a test's spec: {error}") from error
+        raise MalformedFile(path, None, f"invalid test spec: {error}") from error
 
 
 def read_ci_job(directory: Path) -> CiJob | None:
-    """The job that made a run directory; None if none did, or its file cannot be read."""
+    """Return the CI job of a run, or None if its ci.json is missing or unreadable."""
     try:
         return decode_record((directory / CI_FILE).read_bytes(), CiJob)
     except (OSError, msgspec.MsgspecError):
@@ -422,7 +428,7 @@ def _read_lines(path: Path, kind: Any, notes: list[str]) -> list[Any]:
     data = path.read_bytes()
     complete_lines = data[: data.rfind(b"\n") + 1]
     if len(complete_lines) < len(data):
-        notes.append(f"{path}: the last line has no newline and was dropped")
+        notes.append(f"{path}: ignored the incomplete last line")
     records = []
     for number, line in enumerate(complete_lines.splitlines(), start=1):
         try:
@@ -452,5 +458,5 @@ def _read_result(path: Path, notes: list[str]) -> StoredResult | None:
     except NestedTooDeeply as error:
         raise MalformedFile(path, None, str(error)) from error
     except msgspec.MsgspecError as error:
-        notes.append(f"{path} cannot be read and is passed over: {error}")
+        notes.append(f"ignored {path}, which cannot be read: {error}")
         return None

@@ -1,17 +1,18 @@
-"""Published JSON schemas of what splitbrain writes for other programs, generated from its own types.
+"""JSON schemas of splitbrain's machine-readable outputs, generated from its types.
 
-    result.schema.json    a run's result.json
-    verdict.schema.json   what ``run --json`` and ``check --json`` print
-    drill.schema.json     a drill's drill.json, and what ``drill --json`` prints
-    experiment.schema.json  an experiment's experiment.json, and what ``experiment --json`` prints
-    hunt.schema.json      what ``hunt --json`` and ``selftest --json`` print
-    shrink.schema.json    what ``shrink --json`` and ``replay --json`` print
-    trends.schema.json    what ``trends --json`` prints
-    compare.schema.json   what ``compare --json`` prints
+    result.schema.json      a run's result.json
+    verdict.schema.json     the output of ``run --json`` and ``check --json``
+    drill.schema.json       drill.json, and the output of ``drill --json``
+    experiment.schema.json  experiment.json, and the output of ``experiment --json``
+    hunt.schema.json        the output of ``hunt --json`` and ``selftest --json``
+    shrink.schema.json      the output of ``shrink --json`` and ``replay --json``
+    trends.schema.json      the output of ``trends --json``
+    compare.schema.json     the output of ``compare --json``
 
-They ship with the package as files (``results/schemas``), so that other programs can read them without
-running this one.  A test generates them again and compares (``pytest --rewrite`` writes them).
-Fields may be added: readers ignore those that they do not know.
+The schemas are included in the package as files (``results/schemas``), so that other programs can
+read them without running splitbrain. A test checks that they are up to date, and ``pytest
+--rewrite`` regenerates them. Later versions may add fields, so readers should ignore unknown
+fields.
 
     >>> load("result")["$id"]
     'urn:splitbrain:schema:result'
@@ -41,28 +42,34 @@ VerdictOrError = Verdict | Literal["error"]
 
 
 class VerdictOutput(msgspec.Struct, frozen=True, kw_only=True):
-    """What ``run --json`` or ``check --json`` says of one run or file.
+    """The output of ``run --json`` or ``check --json`` for one run or file.
 
     Attributes:
-        verdict: the verdict, or ``error`` where there is none.
-        summary: the verdict or the error in one sentence.
-        reason: for unknown, a fixed word.
+        verdict: the verdict, or ``error`` if none was produced.
+        summary: the first line of the verdict, or the error message.
+        details: the remaining lines of the verdict: the evidence and the totals.
+        reason: for an unknown verdict, a stable identifier of the reason.
         run: the run directory; null for a history file.
-        seed: of the run; null for a history file.
-        ops: how many client operations were invoked.
-        seconds: length of the run on its substrate's clock, or wall time that checking took.
-        anomalies: of all checkers, in one list.
-        checkers: each checker's answer, by name.
-        faults: for each kind of fault, how often it was applied, shown effective, masked.
-        overlap: for ``run``: the share of the time in which two faults or more were open at once.
-        server: for ``run``: the name and version of the tested servers.
-        tried_faults: of an invalid run in simulation: faults without which it was repeated.
-        path: for ``check``: the path that was checked.
-        notes: for ``check``: what was left out, or assumed where the file does not say.
-        undecided: for ``check``: what was left open, such as each key over the budget, with the reason.
-        witness: for ``check --witness`` of a file: an order of each key that explains all results.
-        missing_writes: for ``check --txn``: how many acknowledged writes the last reads are missing.
-        problems: for an error in a drill's file: each mistake with its line.
+        seed: the seed of the run; null for a history file.
+        ops: the number of client operations invoked.
+        seconds: the length of the run on its substrate's clock, or the wall-clock time of the
+            check.
+        anomalies: the anomalies of all checkers.
+        checkers: the result of each checker, by name.
+        faults: for each kind of fault, how often it was injected, proven effective and masked.
+        overlap: for ``run``, the fraction of the time in which two or more faults were active.
+        server: for ``run``, the name and version of the tested servers.
+        tried_faults: for an invalid simulated run, the results of repeating it without individual
+            faults.
+        path: for ``check``, the path that was checked.
+        notes: for ``check``, the data that was ignored and the assumptions that were made.
+        undecided: for ``check``, what could not be decided and why, such as a key that exceeded the
+            budget.
+        witness: for ``check --witness`` on a file, an order of each key's operations that explains
+            all results.
+        missing_writes: for ``check --txn``, the number of acknowledged writes missing from the
+            final reads.
+        problems: for an invalid drill file, each error with its line number.
     """
 
     verdict: VerdictOrError
@@ -75,6 +82,7 @@ class VerdictOutput(msgspec.Struct, frozen=True, kw_only=True):
     anomalies: tuple[Anomaly, ...]
     checkers: Mapping[str, Result]
     faults: Mapping[str, Any]
+    details: tuple[str, ...] | msgspec.UnsetType = msgspec.UNSET
     overlap: float | msgspec.UnsetType = msgspec.UNSET
     server: str | msgspec.UnsetType = msgspec.UNSET
     tried_faults: tuple[TriedFault, ...] | msgspec.UnsetType = msgspec.UNSET
@@ -87,11 +95,11 @@ class VerdictOutput(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class SeveralOutput(msgspec.Struct, frozen=True, kw_only=True):
-    """What ``--json`` says of several runs or files.
+    """The ``--json`` output for several runs or files.
 
     Attributes:
-        verdict: the worst: invalid, error, unknown, valid.
-        results: one for each, in order.
+        verdict: the worst verdict, in the order invalid, error, unknown, valid.
+        results: the result for each run or file, in order.
     """
 
     verdict: VerdictOrError
@@ -99,15 +107,15 @@ class SeveralOutput(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ShrinkOutput(VerdictOutput, frozen=True, kw_only=True):
-    """What ``shrink --json`` says of the small run.
+    """The output of ``shrink --json``, which describes the shrunk run.
 
     Attributes:
-        faults_left: how many faults it injects.
-        nodes: how many it has.
-        tests: how many were run to find it.
-        failed: in how many of its runs the anomaly came.
-        tried: how many runs of it there were.
-        test: the pytest file.
+        faults_left: the number of faults it injects.
+        nodes: the number of nodes.
+        tests: the number of tests that were run while shrinking.
+        failed: the number of runs of the shrunk test in which the anomaly occurred.
+        tried: the total number of runs of the shrunk test.
+        test: the generated pytest file.
     """
 
     faults_left: int
@@ -119,79 +127,79 @@ class ShrinkOutput(VerdictOutput, frozen=True, kw_only=True):
 
 
 class DrillOutput(DrillRecord, frozen=True, kw_only=True):
-    """A drill: ``drill.json``, and, with three fields more, what ``drill --json`` prints.
+    """The contents of ``drill.json``. ``drill --json`` adds the last three fields.
 
     Attributes:
-        name: of the drill.
-        file: the TOML file that describes it.
-        directory: where its outputs lie.
-        started: UTC, ISO 8601.
-        command: the command line that runs it again.
-        shard: such as ``2/4``; empty if it is whole.
+        name: the name of the drill.
+        file: the drill's TOML file.
+        directory: the directory of its outputs.
+        started: the start time in UTC, in ISO 8601 format.
+        command: the command line that reruns the drill.
+        shard: the shard, such as ``2/4``, or empty if the drill is not sharded.
         unknown_fails: whether undecided scenarios make the drill fail.
-        finished: false while it goes on, and for ever if it was killed.
-        ci: the CI job that runs it.
+        finished: false while the drill is running, or if it was killed.
+        ci: the CI job that runs the drill.
         exit: the exit code.
-        verdicts: how many runs gave which verdict.
-        counts: how many scenarios have which status.
+        verdicts: the number of runs with each verdict.
+        counts: the number of scenarios with each status.
     """
 
     exit: int | msgspec.UnsetType = msgspec.UNSET
     verdicts: Mapping[str, int] | msgspec.UnsetType = msgspec.UNSET
-    # The base has a method of this name; the field exists only in the schema.
+    # The base class has a method of this name. The field exists only in the schema.
     counts: Mapping[str, int] | msgspec.UnsetType = msgspec.UNSET  # type: ignore[assignment]
 
 
 _VERSIONS = (
-    "A file has no version of its own: `format` in spec.json, beside it, tells the version of the "
-    "run directory, and this schema is that of format 1."
+    "This file has no version field. The version of the run directory is `format` in its "
+    "spec.json, and this schema describes format 1."
 )
 SCHEMAS: Mapping[str, tuple[str, str, tuple[type, ...]]] = {
     "result": ("A run's result.json", _VERSIONS, (StoredResult,)),
     "verdict": (
-        "What splitbrain run --json and splitbrain check --json print",
-        "One object on stdout; over several runs or files, one that holds the others.",
+        "The output of splitbrain run --json and splitbrain check --json",
+        "One object on stdout. For several runs or files, it contains one result for each.",
         (VerdictOutput, SeveralOutput),
     ),
     "drill": (
-        "A drill's drill.json, and what splitbrain drill --json prints",
-        "Fields that are left out have their default.",
+        "A drill's drill.json, and the output of splitbrain drill --json",
+        "Omitted fields have their default values.",
         (DrillOutput,),
     ),
     "experiment": (
-        "An experiment's experiment.json, and what splitbrain experiment --json prints",
-        "Fields that are left out have their default. Of several, `experiments` holds the list.",
+        "An experiment's experiment.json, and the output of splitbrain experiment --json",
+        "Omitted fields have their default values. Several experiments form the list `experiments`.",
         (ExperimentRecord,),
     ),
     "hunt": (
-        "What splitbrain hunt --json and splitbrain selftest --json print",
-        "Fields that are left out have their default.",
+        "The output of splitbrain hunt --json and splitbrain selftest --json",
+        "Omitted fields have their default values.",
         (HuntOutput, SelftestOutput),
     ),
     "shrink": (
-        "What splitbrain shrink --json and splitbrain replay --json print",
+        "The output of splitbrain shrink --json and splitbrain replay --json",
         "One object on stdout.",
         (ShrinkOutput, ReplayOutput),
     ),
     "trends": (
-        "What splitbrain trends --json prints",
-        "Fields that are left out have their default.",
+        "The output of splitbrain trends --json",
+        "Omitted fields have their default values.",
         (TrendsOutput,),
     ),
     "compare": (
-        "What splitbrain compare --json prints",
-        "Fields that are left out have their default.",
+        "The output of splitbrain compare --json",
+        "Omitted fields have their default values.",
         (Comparison,),
     ),
 }
 
 
 _PUBLISHED_NAMES = {"StoredResult": "RunResult", "Shard": "Region"}
-"""The names of types in the schemas, where they differ; generated code may refer to them."""
+"""Types that have a different name in the schemas. Generated code may depend on these names."""
 
 
 def schema(name: str) -> dict[str, Any]:
-    """The schema of that name (see ``SCHEMAS``), generated from the types."""
+    """Generate one of the schemas in ``SCHEMAS``."""
     title, description, kinds = SCHEMAS[name]
     refs, definitions = msgspec.json.schema_components(kinds, ref_template="#/$defs/{name}")
     for struct in _structs_in(msgspec.inspect.multi_type_info(kinds)):
@@ -212,7 +220,7 @@ def schema(name: str) -> dict[str, Any]:
 
 
 def _structs_in(types: Iterable[msgspec.inspect.Type]) -> set[type]:
-    """The structs among these types, and those that they contain at any depth."""
+    """Return all structs among these types, including nested ones."""
     structs: set[type] = set()
     pending: list[Any] = list(types)
     while pending:

@@ -1,7 +1,7 @@
-"""What ``result.json`` holds in addition to the results of the checkers.  No verdict depends on it.
+"""The fields of ``result.json`` besides the checkers' results. They never affect a verdict.
 
-A run in several sites records what clients observed at each site, and where the replicas and the leader
-of each shard were.  A client belongs to the site of the node that it is bound to.  The replicas come
+A multi-site run records what clients observed at each site, and where the replicas and the leader
+of each shard were. A client belongs to the site of the node that it is bound to. The replicas come
 from ``System.replica_nodes``, and the leaders from the nodes' ``leader`` events.
 """
 
@@ -27,21 +27,21 @@ SHARD_FIELD: Final = "region"
 _FIRST_SHARD: Final = 1
 """The shard to which events without a number belong."""
 LEADERS_MAX: Final = 100
-"""How many changes of a shard's leader are reported, the latest ones."""
+"""The maximum number of leader changes reported per shard. The latest ones are kept."""
 
 Outcome = tuple[str, int]
 """The type of an operation's completion, and its latency in ns."""
 
 
 class Calls(msgspec.Struct, frozen=True, kw_only=True):
-    """What clients saw in the main phase.
+    """The outcomes and latencies of client operations in the main phase.
 
     Attributes:
-        ok: operations that succeeded.
-        failed: operations that certainly did not happen.
-        unknown: operations of which nobody knows whether they happened.
-        p50_ms: half of the successes took no longer; None without any.
-        p99_ms: 99 of 100 successes took no longer.
+        ok: the number of operations that succeeded.
+        failed: the number of operations that definitely did not take effect.
+        unknown: the number of operations whose outcome is unknown.
+        p50_ms: the median latency of successful operations; null if there are none.
+        p99_ms: the 99th percentile latency of successful operations; null if there are none.
     """
 
     ok: int
@@ -52,12 +52,12 @@ class Calls(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Site(Calls, frozen=True, kw_only=True):
-    """A site, and what the clients there saw in the main phase.
+    """A site, and the outcomes and latencies of its clients' operations in the main phase.
 
     Attributes:
-        nodes: those that stand there.
-        functions: the same by function, such as `read` and `write`; transactions that only read are
-            `txn-read`.
+        nodes: the nodes at this site.
+        functions: the figures for each function, such as `read` and `write`. Read-only transactions
+            are listed as `txn-read`.
     """
 
     nodes: tuple[str, ...]
@@ -65,11 +65,11 @@ class Site(Calls, frozen=True, kw_only=True):
 
 
 class Lead(msgspec.Struct, frozen=True, kw_only=True):
-    """A node that came to lead.
+    """A change of leader.
 
     Attributes:
-        at_s: when it said so, in seconds since the test began.
-        node: its name.
+        at_s: when the node reported that it was the leader, in seconds since the test began.
+        node: the new leader.
     """
 
     at_s: float
@@ -77,13 +77,13 @@ class Lead(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Shard(msgspec.Struct, frozen=True, kw_only=True):
-    """A part of the data that has its own replicas and leader; all data if a system is not sharded.
+    """A part of the data with its own replicas and leader. An unsharded system has one shard.
 
     Attributes:
-        region: the number of the shard; None if the system does not report where its replicas are.
-        leader: the node that led it at the end; None if unknown.
-        replicas: by site, the nodes that held a replica at the end; empty if unknown.
-        leaders: the nodes that became its leader, in order; the latest 100.
+        region: the number of the shard; null if the system does not report where its replicas are.
+        leader: the leader at the end of the run; null if unknown.
+        replicas: the nodes that held a replica at the end of the run, by site; empty if unknown.
+        leaders: the last 100 changes of leader, in order.
     """
 
     region: int | None
@@ -93,13 +93,15 @@ class Shard(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class TriedFault(msgspec.Struct, frozen=True, kw_only=True):
-    """A fault without which a simulated run was repeated.
+    """The result of repeating a simulated run without one of its faults.
 
     Attributes:
-        fault: its name, such as `partition`.
-        op: index of the event of the history that began it.
-        until_ns: the moment up to which the run was repeated: when the leading anomaly had shown.
-        clean: whether there was no anomaly by then. If so, the fault triggered what the run shows.
+        fault: the fault's name, such as `partition`.
+        op: the index of the history event that started the fault.
+        until_ns: how far the run was repeated, which is the time of the main anomaly in the
+            original run.
+        clean: whether the repeated run had no anomaly. If so, the fault triggered the original
+            anomaly.
     """
 
     fault: str
@@ -109,17 +111,18 @@ class TriedFault(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class StoredResult(Result, frozen=True, kw_only=True):
-    """The answer of all checkers on a run, and what else is told of it.
+    """The combined result of all checkers, with additional information about the run.
 
     Attributes:
-        sites: of a run in several sites: each, by name.
-        regions: of a run in several sites: the replicas and leaders of each shard.
-        tried_faults: of a simulated run that is invalid: faults without which it was repeated.
+        sites: for a multi-site run, the figures of each site, by name.
+        regions: for a multi-site run, the replicas and leaders of each shard.
+        tried_faults: for an invalid simulated run, the results of repeating it without individual
+            faults.
         sentence: the first line of the verdict, as it was printed.
         details: the remaining lines of the verdict: the evidence and the totals.
         server: the name and version of the tested servers, such as ``MariaDB 10.11.6``.
-        figures: of the main phase, by name, such as ``throughput`` (successful operations per
-            second), ``p50-ms`` and ``p99-ms`` (their latency).
+        figures: measurements of the main phase, by name, such as ``throughput`` (successful
+            operations per second) and the latencies ``p50-ms`` and ``p99-ms``.
     """
 
     sites: Mapping[str, Site] = {}
@@ -146,10 +149,10 @@ def complete_result(
     events: Iterable[Mapping[str, Any]],
     system: System,
 ) -> Result:
-    """``result`` as it is stored: if the run has several sites, with their figures."""
+    """Add the figures of sites and shards to the result of a multi-site run."""
     if spec.topology:
-        # Malformed events of a plug-in must not cost the verdict; the report, which computes the same
-        # figures, names the mistake.
+        # Malformed events from a plugin must not prevent the verdict from being stored. The report
+        # computes the same figures and shows the error.
         with suppress(Exception):
             shards = shards_of(spec, with_defaults(system).replica_nodes(history), events)
             return with_fields(result, sites=sites_of(spec, history), regions=shards)
@@ -157,7 +160,7 @@ def complete_result(
 
 
 def with_fields(result: Result, **fields: Any) -> StoredResult:
-    """``result`` with fields that only the result of a run has."""
+    """Return ``result`` as a ``StoredResult`` with these fields set."""
     return StoredResult(**{**msgspec.structs.asdict(result), **fields})
 
 
@@ -165,7 +168,7 @@ def with_fields(result: Result, **fields: Any) -> StoredResult:
 
 
 def sites_of(spec: TestSpec, history: History) -> Mapping[str, Site]:
-    """What clients saw at each site; empty for a run without sites."""
+    """Compute the figures of each site. The result is empty for a run without sites."""
     nodes: dict[str, list[str]] = {}
     for node in spec.nodes:
         nodes.setdefault(site_of(spec, node), []).append(node)
@@ -220,7 +223,7 @@ def shards_of(
     replica_nodes: Mapping[int, Sequence[str]],
     events: Iterable[Mapping[str, Any]],
 ) -> tuple[Shard, ...]:
-    """The replicas and leaders of each shard; only the leader if ``replica_nodes`` is empty."""
+    """Return the replicas and leaders of each shard; only leaders if ``replica_nodes`` is empty."""
     leaders = _leaders(events)
 
     def shard(number: int | None, leads: Sequence[Lead], nodes: Sequence[str]) -> Shard:
@@ -243,10 +246,10 @@ def shards_of(
 
 
 def _leaders(events: Iterable[Mapping[str, Any]]) -> Mapping[int, Sequence[Lead]]:
-    """The leaders of each shard, in order.
+    """Return the leaders of each shard, in order.
 
-    If two nodes act as leader at once, the one with the older term is deposed.  An event is therefore
-    ignored if a later term has already begun.
+    If two nodes both act as leader, the one with the older term has been deposed. An event is
+    therefore ignored if a later term has already begun.
     """
     leader_events = (event for event in events if event.get("kind") == "leader")
     by_shard: dict[int, list[Lead]] = {}

@@ -1,8 +1,8 @@
-r"""Values of a history as text that a person can read and a page can show.
+r"""Formats the values in a history for display.
 
-Values come from a system that may be broken.  They may hold control characters, characters that
-change the writing direction, or half a surrogate pair.  ``visible`` replaces each of these by a
-visible symbol, so that no value can hide, move or break the text around it.
+Values come from a system that may be broken, so they can contain control characters, bidirectional
+overrides or unpaired surrogates. ``visible`` replaces each of these with a visible symbol, so that
+a value cannot hide, reorder or break the surrounding text.
 
     >>> visible("a\x00b\u202e")
     'a␀b⟨U+202E⟩'
@@ -35,12 +35,12 @@ def _visible_symbol(match: re.Match[str]) -> str:
 
 
 def visible(text: str) -> str:
-    """``text`` with a visible symbol for every invisible, bidirectional or broken character."""
+    """Replace invisible, bidirectional and invalid characters with visible symbols."""
     return _HIDDEN.sub(_visible_symbol, text)
 
 
 def value_text(value: Any) -> str:
-    """A value as JSON, in readable characters; other values by their ``repr``."""
+    """Format a value as JSON without ASCII escapes, or with ``repr`` if that fails."""
     try:
         return visible(json.dumps(value, ensure_ascii=False, default=repr))
     except (TypeError, ValueError, RecursionError):
@@ -48,12 +48,12 @@ def value_text(value: Any) -> str:
 
 
 def key_text(key: Any) -> str:
-    """A key for prose and labels: text without quotes, everything else as JSON."""
+    """Format a key for prose and labels: strings without quotes, anything else as JSON."""
     return visible(key) if isinstance(key, str) else value_text(key)
 
 
 def kind_text(kind: str) -> str:
-    """A kind of anomaly in words; names from the literature, such as G1a, stay as they are.
+    """Convert an anomaly kind to words. Names from the literature, such as G1a, are unchanged.
 
     >>> kind_text("stale-read"), kind_text("G2-item")
     ('stale read', 'G2-item')
@@ -63,12 +63,12 @@ def kind_text(kind: str) -> str:
 
 
 def shorten(text: str, length: int) -> str:
-    """At most ``length`` characters; an ellipsis shows that text was cut."""
+    """Truncate text to ``length`` characters, ending with an ellipsis if anything was cut."""
     return text if len(text) <= length else text[: max(0, length - 1)] + "\u2026"
 
 
 def first_sentence(text: str) -> str:
-    """The text up to the first full stop that is not in quotes, for quoted values may hold some."""
+    """Return the text up to the first period that is not inside a quoted value."""
     for stop in re.finditer(r"\.\s", text):
         if text.count('"', 0, stop.start()) % 2 == 0:
             text = text[: stop.start()]
@@ -80,9 +80,9 @@ _CLAUSES = re.compile(r"(?<=;)\s+|(?<=,) (?=but )")
 
 
 def shorten_clauses(text: str, length: int) -> str:
-    """At most ``length`` characters of a sentence, if possible with the complete last clause.
+    """Truncate a sentence to ``length`` characters, keeping its last clause if possible.
 
-    The last clause is the conclusion of a chain of reasons, such as the step that closes a cycle.
+    The last clause concludes a chain of reasoning, for example with the step that closes a cycle.
 
     >>> shorten_clauses("T1 before T2; T2 before T3; T3 before T4; but T4 before T1", 40)
     'T1 before T2; \u2026 but T4 before T1'
@@ -105,12 +105,12 @@ def shorten_clauses(text: str, length: int) -> str:
 
 
 def clock(time_ns: int) -> str:
-    """A time of the test in seconds, with two decimals: enough to find it on a chart."""
+    """Format a test time in seconds, with two decimals, which is enough to find it on a chart."""
     return f"{time_ns / 1e9:,.2f} s"
 
 
 def span(duration_ns: float) -> str:
-    """A duration in the unit in which it has about three digits.
+    """Format a duration with about three significant digits and a suitable unit.
 
     >>> [span(x) for x in (740, 64_000, 7_120_000, 2_500_000_000, 190e9)]
     ['740 ns', '64 µs', '7.12 ms', '2.50 s', '3 min 10 s']
@@ -128,16 +128,32 @@ def span(duration_ns: float) -> str:
 
 
 def without_verdict(sentence: str, verdict: str) -> str:
-    """The sentence of a verdict without the verdict itself, which is shown next to it.
+    """Remove the verdict word from the first line of a verdict, for pages that show it apart.
 
-    >>> without_verdict("INVALID: a stale read of key 17.", "invalid")
-    'a stale read of key 17.'
+    >>> without_verdict("INVALID: stale read on key 17", "invalid")
+    'stale read on key 17'
     """
     return sentence.removeprefix(f"{verdict.upper()}: ")
 
 
+def split_details(details: Sequence[str]) -> tuple[list[tuple[str, str]], str]:
+    """Split the lines below a verdict's headline into labeled evidence and the totals.
+
+    >>> split_details(["  3.070 s  process 6 wrote 103", "           and 104", "1 anomaly"])
+    ([('3.070 s', 'process 6 wrote 103'), ('', 'and 104')], '1 anomaly')
+    """
+    evidence, totals = [], []
+    for line in details:
+        if line.startswith(" "):
+            label, gap, text = line.strip().partition("  ")
+            evidence.append((label, text.lstrip()) if gap else ("", label))
+        else:
+            totals.append(line)
+    return evidence, " ".join(totals)
+
+
 def utc_text(time_s: float, form: str = "%Y-%m-%d %H:%M") -> str:
-    """Seconds since 1970 as a date and time in UTC; empty if they are out of range.
+    """Format a Unix timestamp in UTC, or return an empty string if it is out of range.
 
     >>> utc_text(1797914930.1), utc_text(1e20)
     ('2026-12-22 04:48', '')
@@ -149,7 +165,7 @@ def utc_text(time_s: float, form: str = "%Y-%m-%d %H:%M") -> str:
 
 
 def count(number: int | float) -> str:
-    """A number with thousands separators; floats with at most two decimals."""
+    """Format a number with thousands separators and at most two decimals."""
     if isinstance(number, float) and not number.is_integer():
         return f"{number:,.2f}".rstrip("0").rstrip(".")
     return f"{int(number):,}"
@@ -171,7 +187,7 @@ _CONSONANT_SOUNDS = ("uniq", "unit", "univ", "use", "one", "eu")
 
 
 def with_article(noun: str) -> str:
-    """A noun with its indefinite article; without one if it is a quantity or a plural.
+    """Add the indefinite article to a noun, unless it is a plural or starts with a quantity.
 
     >>> [with_article(noun) for noun in ("stale read", "unhandled error", "unique id", "loss")]
     ['a stale read', 'an unhandled error', 'a unique id', 'a loss']

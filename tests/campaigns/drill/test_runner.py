@@ -40,7 +40,7 @@ class Stage:
         self.started_runs: list[tuple[str, int]] = []
         self.outputs: list[DrillRecord] = []
         self.reports: list[RunReport] = []
-        self.complaints: list[str] = []
+        self.errors: list[str] = []
         self.warnings: list[str] = []
 
     def run(self, spec: TestSpec, store: Path) -> RunResult:
@@ -64,7 +64,7 @@ class Stage:
             is_stopped=lambda: self.stop,
             outputs=lambda record, _: self.outputs.append(record),
             report=self.reports.append,
-            complain=self.complaints.append,
+            on_error=self.errors.append,
             warn=self.warnings.append,
             seeds=seeds,
         )
@@ -304,8 +304,8 @@ def test_what_cannot_be_written_is_told_and_the_drill_goes_on(stage: Stage, make
     seeds = SeedFile(stage.directory / "seeds.toml", "d")
     record = stage.play(make.drill(make.scenario(seeds=(1, 2))), seeds=seeds)
     assert len(record.scenarios[0].runs) == 2
-    assert stage.complaints
-    assert all("drill.json" in line for line in stage.complaints)
+    assert stage.errors
+    assert all("drill.json" in line for line in stage.errors)
     assert len(stage.warnings) == 2
     assert all("seeds.toml" in line for line in stage.warnings)
     with pytest.raises(HostError, match="cannot write"):

@@ -49,7 +49,7 @@ def test_seeds_are_remembered_where_it_was_run(
     home = tmp_path / "shipped"
     home.mkdir()
     (home / "tiny.toml").write_text(SMALL + 'expect = "invalid"\n')
-    monkeypatch.setattr("splitbrain.campaigns.drill.matrix._home", lambda kind: home)
+    monkeypatch.setattr("splitbrain.campaigns.drill.matrix._bundled_directory", lambda kind: home)
     assert invoke("drill", "tiny.toml").exit_code == 1
     assert "[tiny.mine]" in (tmp_path / "seeds.toml").read_text()
     assert [path.name for path in home.iterdir()] == ["tiny.toml"]

@@ -1,22 +1,22 @@
-"""``splitbrain drill FILE.toml``: runs a matrix of tests, and compares the results with expectations.
+"""``splitbrain drill FILE.toml``: run a matrix of tests and compare results with expectations.
 
-The steps of a drill, one module each:
+Each step of a drill has its own module:
 
-    form       the file as it is written, each key with its line
-    matrix     its scenarios: the cross product, each a spec that resolves
-    plan       which runs, in which order: the shard, seeds that failed before, expected times
-    runner     the runs in turn, as far as signals and the deadline allow, and their record
-    parallel   simulated runs that start before their turn, in a worker pool
-    verdicts   the status of a run and of a scenario, and the exit code
-    seeds      seeds that failed, stored beside the file
-    execution  the whole drill with its directory, outputs and archive
+    form       parses the file and records the line number of each key
+    matrix     expands the file into scenarios and resolves their specs
+    plan       selects and orders the runs, and estimates their duration
+    runner     executes the runs in order until done, interrupted or out of time
+    parallel   starts simulated runs ahead of time in a worker pool
+    verdicts   computes the status of runs and scenarios, and the exit code
+    seeds      stores failing seeds next to the drill file
+    execution  ties the steps together, and writes the outputs and the archive
 
-form, matrix and plan start nothing, so a mistake in the file is reported before anything runs; plan and
-verdicts are pure functions of plain data.
+``form``, ``matrix`` and ``plan`` start nothing, so errors in the file are reported before the first
+run. ``plan`` and ``verdicts`` are pure functions of plain data.
 
-A drill has a directory of its own::
+Each drill writes to a new directory::
 
     store/drills/<name>/<time>/          index.html, drill.json, junit.xml
-    store/drills/<name>/<time>/runs/     its run directories, as in any store
-    store/drills/<name>/latest           the newest
+    store/drills/<name>/<time>/runs/     run directories, in the usual layout
+    store/drills/<name>/latest           link to the newest drill of this name
 """

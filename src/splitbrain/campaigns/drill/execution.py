@@ -1,7 +1,7 @@
-"""A whole drill: from the options of the command line to its record, archive and exit code.
+"""Runs a drill from its command-line options, and produces its record, archive and exit code.
 
-plan, notes = prepare(request, catalogs)             # refuses mistakes; nothing is started
-ended = perform(plan, request, catalogs, reporter)   # the runs; outputs, seeds, archive, pruning
+plan, notes = prepare(request, catalogs)             # validates the input; starts nothing
+result = perform(plan, request, catalogs, reporter)  # runs, writes outputs, archives, prunes
 """
 
 from __future__ import annotations
@@ -38,21 +38,22 @@ from splitbrain.runner.result import RunResult
 from splitbrain.runner.run import run
 
 STEP_SUMMARY = "GITHUB_STEP_SUMMARY"
-"""Names the file from which GitHub Actions shows a step's summary."""
+"""The environment variable that holds the path of a GitHub Actions step summary."""
 
 
 class Request(msgspec.Struct, frozen=True, kw_only=True):
-    """What the user requests.
+    """The options of ``splitbrain drill``.
 
     Attributes:
-        file: as the user names it: a path, or the name of a drill that comes with splitbrain.
-        shard: which shard, from 1, and how many there are.
-        deadline_s: seconds for the whole drill; None: no limit.
-        seeds: the file of failing seeds; None: ``seeds.toml`` beside the drill's file,
-            for a shipped one in the working directory.
-        keep: what to keep of older runs; None: all.
-        missing_fails: refuse the drill if a system is not installed, instead of skipping its scenarios.
-        jobs: how many simulated runs are made in parallel.
+        file: a path, or the name of a bundled drill.
+        shard: the number of this shard, starting at 1, and the total number of shards.
+        deadline_s: the time limit for the whole drill in seconds, or None for no limit.
+        seeds: the file of failing seeds. The default is ``seeds.toml`` next to the drill file, or
+            in the working directory for a bundled drill.
+        keep: the retention policy for older runs, or None to keep them all.
+        missing_fails: reject the drill if a system is not installed, instead of skipping its
+            scenarios.
+        jobs: the number of simulated runs to execute in parallel.
     """
 
     file: Path
@@ -73,7 +74,7 @@ class Request(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def command(self) -> str:
-        """The command line that runs the drill again."""
+        """The command line that reruns the drill."""
         words = ["splitbrain", "drill", str(self.file)]
         if self.shard[1] > 1:
             words += ["--shard", f"{self.shard[0]}/{self.shard[1]}"]
@@ -85,23 +86,23 @@ class Request(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Reporter(Protocol):
-    """Shows the user the progress of a drill."""
+    """Displays the progress of a drill."""
 
     def report(self, report: RunReport) -> None:
         """Called after each run."""
 
     def complain(self, text: str) -> None:
-        """Called with one line for each file that could not be written."""
+        """Print a one-line error, such as a file that could not be written."""
 
     def progress(self) -> Callable[[Any], None] | None:
-        """What is called with the progress of the next run, if anything."""
+        """Return the progress callback for the next run, or None."""
 
 
 class DrillResult(msgspec.Struct, frozen=True, kw_only=True):
     """The result of a drill.
 
     Attributes:
-        archived: how many files are in the archive, None without one.
+        archived: the number of files in the archive, or None if no archive was written.
     """
 
     record: DrillRecord
@@ -112,22 +113,23 @@ class DrillResult(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def prepare(request: Request, catalogs: Catalogs) -> tuple[Plan, tuple[str, ...]]:
-    """Plan the drill; also returns notes about oddities that are not mistakes.
+    """Plan the drill, and return the plan with any warnings.
 
     Raises:
-        RequestError: a mistake in the drill's file, in the file of seeds, or in the request.
+        RequestError: the drill file, the seeds file or an option is invalid.
         Unsupported: this machine cannot run a scenario.
     """
     path = find_file(request.file)
     if request.archive is not None:
         check_archive(request.archive)
     if not request.seed_file.parent.is_dir():
-        raise RequestError(f"--seeds {request.seed_file}: its directory is not there")
+        raise RequestError(f"--seeds {request.seed_file}: the directory does not exist")
     drill = read_drill(path, catalogs, missing_fails=request.missing_fails)
     failed_seeds = SeedFile(request.seed_file, drill.name).failed_seeds()
     names = {scenario.name for scenario in drill.scenarios}
     notes = tuple(
-        f"{request.seed_file}: {drill.name} has no scenario {name!r}; its seeds are passed over"
+        f"{request.seed_file}: ignoring the seeds of scenario {name!r}, which does not exist "
+        f"in drill {drill.name}"
         for name in failed_seeds
         if name not in names
     )
@@ -137,17 +139,17 @@ def prepare(request: Request, catalogs: Catalogs) -> tuple[Plan, tuple[str, ...]
 def perform(
     plan: Plan, request: Request, catalogs: Catalogs, reporter: Reporter
 ) -> DrillResult:
-    """Run a plan; a signal ends the current run, and the remaining ones are skipped.
+    """Execute a plan. A signal stops the current run and skips the remaining ones.
 
     Raises:
-        HostError: no directory can be made for it; nothing was started.
+        HostError: the drill's directory could not be created, so nothing was started.
     """
     began_s = time.monotonic()
     summary = os.environ.get(STEP_SUMMARY)
     campaign = Campaign(catalogs, reporter, jobs=request.jobs)
     with campaign.signals.campaign():
         setting = DrillSettings(
-            directory=new_directory(request.store / "drills" / plan.drill.name, "a drill's"),
+            directory=new_directory(request.store / "drills" / plan.drill.name, "a drill"),
             command=request.command,
             unknown_fails=request.unknown_fails,
             deadline_s=request.deadline_s,
@@ -159,7 +161,7 @@ def perform(
             outputs=partial(write_outputs, summary=Path(summary) if summary else None),
             seeds=SeedFile(request.seed_file, plan.drill.name),
         )
-        archived = _archive(plan, request, record, campaign.complain)
+        archived = _archive(plan, request, record, campaign.report_error)
     pruned = None
     if request.keep is not None:
         pruned = prune(request.store, request.keep, now_s=datetime.now(UTC).timestamp())
@@ -173,19 +175,19 @@ def perform(
 
 
 def new_directory(parent: Path, owner: str) -> Path:
-    """Create the directory of a drill or an experiment; ``owner`` names it in an error."""
+    """Create the directory of a drill or experiment; ``owner`` is its name in errors."""
     with fresh_directory(parent, parent, f"{owner} directory") as directory:
         (directory / "runs").mkdir()
     return directory
 
 
 class Campaign:
-    """Runs the plan of a drill or an experiment.  Call ``run`` within ``signals.campaign()``."""
+    """Executes the plan of a drill or experiment. Call ``run`` within ``signals.campaign()``."""
 
     def __init__(self, catalogs: Catalogs, reporter: Reporter, *, jobs: int) -> None:
         self._catalogs, self._reporter, self._jobs = catalogs, reporter, jobs
         self.signals = Signals(own_process=True)
-        self._has_complained = False
+        self._has_write_error = False
 
     def run(self, plan: Plan, setting: DrillSettings, **outputs: Any) -> DrillRecord:
         """Run a plan; ``outputs`` are the fields of ``Effects`` that write files."""
@@ -199,7 +201,7 @@ class Campaign:
             clock=time.monotonic,
             is_stopped=lambda: signals.count > 0,
             report=reporter.report,
-            complain=self.complain,
+            on_error=self.report_error,
             warn=reporter.complain,
             early_runs=parallel_runs if self._jobs > 1 else None,
             **outputs,
@@ -210,13 +212,13 @@ class Campaign:
         catalog, progress = self._catalogs.of(spec.load), self._reporter.progress()
         return run(spec, catalog, store=store, progress=progress, signals=self.signals)
 
-    def complain(self, text: str) -> None:
+    def report_error(self, text: str) -> None:
         """Report an output that could not be written."""
-        self._has_complained = True
+        self._has_write_error = True
         self._reporter.complain(text)
 
     def exit_code(self, code_of_runs: int) -> int:
-        return worst_exit([code_of_runs, 4 if self._has_complained else 0])
+        return worst_exit([code_of_runs, 4 if self._has_write_error else 0])
 
 
 # --- the archive --------------------------------------------------------------------------------
@@ -225,9 +227,9 @@ _TAR, _ZIP = (".tar.gz", ".tgz"), (".zip",)
 
 
 def _archive(
-    plan: Plan, request: Request, record: DrillRecord, complain: Callable[[str], None]
+    plan: Plan, request: Request, record: DrillRecord, on_error: Callable[[str], None]
 ) -> int | None:
-    """Put the unexpected runs into one file."""
+    """Archive the runs that had an unexpected result, and return the number of files."""
     if request.archive is None:
         return None
     pairs = zip(plan.drill.scenarios, record.scenarios, strict=True)
@@ -240,12 +242,12 @@ def _archive(
     try:
         return write_archive(request.archive, Path(record.directory), runs)
     except SplitbrainError as error:
-        complain(str(error))
+        on_error(str(error))
         return None
 
 
 def check_archive(path: Path) -> None:
-    """Refuse, before anything starts, a file that could not be written at the end.
+    """Validate the archive's path up front, so that the drill does not fail at its very end.
 
     Raises:
         RequestError: the suffix is unknown, or the directory does not exist.
@@ -253,17 +255,19 @@ def check_archive(path: Path) -> None:
     if not path.name.endswith(_TAR + _ZIP):
         raise RequestError(f"--archive {path}: the name must end in .tar.gz, .tgz or .zip")
     if not path.parent.is_dir():
-        raise RequestError(f"--archive {path}: {path.parent} is no directory; make it first")
+        raise RequestError(
+            f"--archive {path}: the directory {path.parent} does not exist; create it first"
+        )
 
 
 def write_archive(path: Path, directory: Path, runs: Iterable[Path]) -> int:
-    """Write the archive of a drill and some of its runs; returns the number of files in it.
+    """Write an archive of a drill and the given runs, and return the number of files in it.
 
-    It holds the drill's own pages and all files of these runs.  Paths are those of the results
-    directory, so the links of the index page still work.
+    The archive contains the drill's pages and all files of these runs. It keeps the layout of the
+    results directory, so the links on the index page still work.
 
     Raises:
-        HostError: it cannot be written; an older archive is left as it was.
+        HostError: the archive could not be written. An existing archive is left unchanged.
     """
     temporary_path = path.with_name(f".{path.name}.{os.getpid()}")
     root = Path(f"{directory.parent.name}-{directory.name}")
@@ -292,7 +296,7 @@ def write_archive(path: Path, directory: Path, runs: Iterable[Path]) -> int:
 
 @contextlib.contextmanager
 def _open_archive(path: Path, *, tar: bool) -> Iterator[Callable[[Path, str], None]]:
-    """A new archive; yields a function that adds a file to it under a name."""
+    """Create an archive, and yield a function ``add(file, name)``."""
     if tar:
         with tarfile.open(path, "w:gz") as archive:
             yield partial(archive.add, recursive=False)

@@ -1,15 +1,15 @@
-"""A drill's file as it is written: its scenarios, defaults filled in, each key with its line.
+"""Parses a drill file: fills in defaults, and records the line number of each key.
 
-    name = "nightly"                     # default: the file's name
+    name = "nightly"                     # default: the name of the file
 
-    [defaults]                           # for every scenario; all keys but name
+    [defaults]                           # apply to every scenario; any key except name
     time-limit = 60
 
     [[scenario]]
     name = "registers"
-    workload = ["register", "cas-register"]      # a list: one scenario for each
+    workload = ["register", "cas-register"]      # one scenario per element
     on = ["sim", "local"]
-    nemesis = ["partition,kill", "all", "none"]  # three alternatives; a comma joins
+    nemesis = ["partition,kill", "all", "none"]  # three alternatives; commas combine faults
     seeds = "1..20"
     accept = { lost = 0, recovery-seconds = 15 }
 
@@ -22,12 +22,12 @@
     options = { op-timeout = 0.5, read-share = 0.7 }
     seeds = "1..20"
     expect = "invalid"
-    found = 10                           # by at least so many seeds; default: by all
-    kinds = ["stale-read"]               # one of these anomalies each time
+    found = 10                           # at least 10 seeds must find it; default: all
+    kinds = ["stale-read"]               # an invalid run must have one of these anomalies
 
-This module checks keys and the types of their values; ``matrix`` resolves the names in them.  Paths
-in ``load`` and ``faults`` are relative to the file.  All mistakes are reported at once, each with
-its line:
+This module validates keys and the types of their values, and ``matrix`` resolves the names in them.
+Paths in ``load`` and ``faults`` are relative to the file. All errors are reported together, each
+with its line number:
 
 >>> print(Problem(line=4, scenario="stale", text="unknown key 'seds'; did you mean seeds?")
 ...       .words("smoke.toml"))
@@ -55,7 +55,7 @@ from splitbrain.results.drill.record import Expect
 from splitbrain.runner.specify import faults_of
 
 SEEDS_MAX = 100_000
-"""Most seeds of one scenario, so that a typing error does not plan a year of runs."""
+"""The maximum number of seeds per scenario, so that a typo cannot schedule a year of runs."""
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,99}")
 
 NonEmptyStrTuple = Annotated[StrTuple, Meta(min_length=1)]
@@ -63,13 +63,13 @@ Seed = Annotated[int, Meta(ge=0, le=2**63 - 1)]
 
 
 class Problem(msgspec.Struct, frozen=True, kw_only=True):
-    """One mistake.
+    """An error in a drill file.
 
     Attributes:
-        line: counted from 1.
-        scenario: the scenario that has it; empty: it is outside of all scenarios.
+        line: the line number, starting at 1.
+        scenario: the scenario that contains the error, or empty if it is outside all scenarios.
         text: what is wrong and how to fix it.
-        exit_code: 2 for what is malformed, 4 for what this machine cannot do.
+        exit_code: 2 for malformed input, 4 for something this machine cannot run.
     """
 
     line: int
@@ -78,18 +78,18 @@ class Problem(msgspec.Struct, frozen=True, kw_only=True):
     exit_code: int = 2
 
     def words(self, path: object, noun: str = "scenario") -> str:
-        describe_origin = f"{noun} {self.scenario!r}: " if self.scenario else ""
-        return f"{path}:{self.line}: {describe_origin}{self.text}"
+        prefix = f"{noun} {self.scenario!r}: " if self.scenario else ""
+        return f"{path}:{self.line}: {prefix}{self.text}"
 
 
 class MalformedDrill(RequestError):
-    """A drill's file that cannot be run; nothing was started.
+    """A drill file that cannot be run. Nothing was started.
 
-    The exit code is 4 only if the file is well-formed, but this machine cannot run it.
+    The exit code is 4 only if the file is well-formed but this machine cannot run it.
     """
 
     noun = "scenario"
-    """What the file calls its entries."""
+    """The name of the file's entries, for error messages."""
 
     def __init__(self, path: object, problems: Sequence[Problem]) -> None:
         unique = sorted(dict.fromkeys(problems), key=lambda problem: problem.line)
@@ -105,13 +105,13 @@ class Accept(
     kw_only=True,
     rename={"recovery_s": "recovery-seconds", "outage_s": "outage-seconds"},
 ):
-    """Figures that each run of a scenario must reach; None: no requirement.
+    """Acceptance limits that each run of a scenario must meet. None means no limit.
 
     Attributes:
-        lost: the maximum number of lost acknowledged operations.
-        recovery_s: the maximum time from a heal to the next success, in seconds.
-        outage_s: the maximum time without a success, in seconds.
-        availability: the minimum share of seconds with a success, 0 to 1.
+        lost: the maximum number of acknowledged operations that are lost.
+        recovery_s: the maximum time from a heal to the next successful operation, in seconds.
+        outage_s: the maximum time without a successful operation, in seconds.
+        availability: the minimum fraction of seconds with a successful operation, from 0 to 1.
     """
 
     lost: Amount | None = None
@@ -121,17 +121,17 @@ class Accept(
 
 
 ACCEPT_KEYS = {field.encode_name: field.name for field in msgspec.structs.fields(Accept)}
-"""Their names in a file -> in Python."""
+"""Maps the keys of ``accept`` in a drill file to the fields of ``Accept``."""
 
 
 class ScenarioForm(msgspec.Struct, frozen=True, kw_only=True, rename={"seeds_needed": "found"}):
-    """One ``[[scenario]]``, before lists of workload, on and nemesis are expanded.
+    """One ``[[scenario]]``, before its ``workload``, ``on`` and ``nemesis`` lists are expanded.
 
     Attributes:
-        line: of its header.
-        key_lines: key (of options: ``options.NAME``) -> line.
-        settings: the other given settings of the test, by their names in SETTINGS.
-        seeds_needed: how many seeds must find an expected anomaly (``found``); None: all.
+        line: the line number of its header.
+        key_lines: the line number of each key. Options are listed as ``options.NAME``.
+        settings: the remaining test settings, by their names in ``SETTINGS``.
+        seeds_needed: how many seeds must find the expected anomaly (``found``), or None for all.
     """
 
     name: str
@@ -159,11 +159,11 @@ KEYS: Mapping[str, Any] = {
 }
 """The keys of a scenario, except its name, and the types of their values."""
 _LIST_KEYS = frozenset({"workload", "on", "nemesis", "seeds", "bugs", "load", "kinds"})
-"""Keys whose value may be a single one or a list."""
+"""Keys that accept either a single value or a list."""
 
 
 class DrillForm(msgspec.Struct, frozen=True, kw_only=True):
-    """A whole file."""
+    """A parsed drill file."""
 
     path: Path
     name: str
@@ -171,17 +171,17 @@ class DrillForm(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def read_form(path: Path) -> tuple[DrillForm, tuple[Problem, ...]]:
-    """Read a drill's file; returns the valid parts and the mistakes.
+    """Read a drill file, and return its valid parts and its errors.
 
     Raises:
-        MalformedFile: it cannot be read at all.
-        MalformedDrill: it is not TOML.
+        MalformedFile: the file cannot be read.
+        MalformedDrill: the file is not valid TOML.
     """
     return form_of(path, *read_toml(path))
 
 
 def read_toml(path: Path) -> tuple[dict[str, Any], dict[TomlPath, int]]:
-    """The values and lines of a file; raises as ``read_form`` does."""
+    """Return the values in a file and their line numbers. Raises like ``read_form``."""
     text = read_text(path)
     try:
         return parse_toml(text, path), line_index(text)
@@ -192,7 +192,7 @@ def read_toml(path: Path) -> tuple[dict[str, Any], dict[TomlPath, int]]:
 def form_of(
     path: Path, raw: Mapping[str, Any], lines: Mapping[TomlPath, int], noun: str = "scenario"
 ) -> tuple[DrillForm, tuple[Problem, ...]]:
-    """The same from parsed values; ``noun`` is what the file calls its scenarios."""
+    """Like ``read_form``, but for parsed TOML. ``noun`` is the name of the scenario tables."""
     reader = _Reader(path, lines, noun)
     return reader.read(raw), tuple(reader.problems)
 
@@ -204,21 +204,21 @@ def _syntax(message: str, text: str) -> Problem:
     source_line = text.split("\n")[line - 1]
     if "\xa0" in source_line:
         words += (
-            ": the line holds a no-break space, as text from a web page does; type it again"
+            ". The line contains a no-break space, probably pasted from a web page; retype it"
         )
     elif source_line.startswith("```"):
-        words += ": leave out the lines with ```"
-    return Problem(line=line, text=f"not TOML: {words}")
+        words += ". Remove the ``` lines"
+    return Problem(line=line, text=f"invalid TOML: {words}")
 
 
 def _convert_value(key: str, given: Any) -> Any:
-    """The value of a key in a file, converted to the type that a scenario has.
+    """Convert the value of a key to the type of the scenario's field.
 
     >>> _convert_value("seeds", "1..4"), _convert_value("nemesis", ["partition,kill", "none"])
     ((1, 2, 3, 4), (('partition', 'kill'), ()))
 
     Raises:
-        ValueError: the key does not accept it.
+        ValueError: the value is not valid for this key.
     """
     value = _seeds(given) if key == "seeds" else given
     if key in _LIST_KEYS and not isinstance(value, list | tuple):
@@ -237,13 +237,13 @@ def _convert_value(key: str, given: Any) -> Any:
         seen = set()
         for item in converted:
             if item in seen:
-                raise ValueError(f"{item!r} stands there twice")
+                raise ValueError(f"{item!r} is listed twice")
             seen.add(item)
     return converted
 
 
 def _seeds(value: Any) -> Any:
-    """The seeds of a range; a list is returned unchanged."""
+    """Expand a range of seeds. A list is returned unchanged."""
     if not isinstance(value, str | dict):
         return value
     match = re.fullmatch(r" *(\d{1,18}) *\.\. *(\d{1,18}) *", str(value), re.ASCII)
@@ -255,14 +255,14 @@ def _seeds(value: Any) -> Any:
             first, last = value["from"], value["from"] + value["count"] - 1
     if not 0 <= first <= last < first + SEEDS_MAX:
         raise ValueError(
-            f'{value!r}: write up to {SEEDS_MAX} seeds as "1..20", {{ from = 1, to = 20 }}, '
-            "{ from = 1, count = 20 } or [1, 2]"
+            f"invalid value {value!r}: expected at most {SEEDS_MAX} seeds, written as "
+            '"1..20", { from = 1, to = 20 }, { from = 1, count = 20 } or [1, 2]'
         )
     return tuple(range(first, last + 1))
 
 
 def _read_alternative(value: Any) -> Any:
-    """The faults of one alternative of ``nemesis``, joined by commas or in a list."""
+    """Parse one alternative of ``nemesis``: a comma-separated string or a list of faults."""
     words = value if isinstance(value, list) else [value]
     if not all(isinstance(word, str) and word for word in words):
         return value
@@ -273,7 +273,7 @@ def _read_alternative(value: Any) -> Any:
 
 
 class _Reader:
-    """Checks the values, and collects their mistakes."""
+    """Validates the values of a file and collects the errors."""
 
     def __init__(self, path: Path, lines: Mapping[TomlPath, int], noun: str) -> None:
         self.path = path
@@ -297,8 +297,11 @@ class _Reader:
             name = re.sub(r"[^A-Za-z0-9._-]+", "-", self.path.stem).strip("-._")
             return name[:100] or "drill"
         if not isinstance(given, str) or not _NAME.fullmatch(given):
-            words = "letters, digits, dots, dashes and underscores (it names a directory)"
-            self._add_problem(("name",), f"name = {given!r}: only {words}")
+            words = (
+                "letters, digits, dots, dashes and underscores, because it is used as a "
+                "directory name"
+            )
+            self._add_problem(("name",), f"invalid name {given!r}: use only {words}")
             return "drill"
         return given
 
@@ -306,10 +309,12 @@ class _Reader:
         self, raw: Any, defaults: Mapping[str, Any]
     ) -> tuple[ScenarioForm, ...]:
         if not isinstance(raw, list) or not all(isinstance(table, dict) for table in raw):
-            self._add_problem((self.noun,), f"each {self.noun} begins with [[{self.noun}]]")
+            self._add_problem(
+                (self.noun,), f"each {self.noun} must start with a [[{self.noun}]] header"
+            )
             return ()
         if not raw:
-            self._add_problem((), f"holds no [[{self.noun}]]")
+            self._add_problem((), f"the file contains no [[{self.noun}]]")
         forms = [
             self._read_scenario(table, number, defaults) for number, table in enumerate(raw)
         ]
@@ -322,9 +327,9 @@ class _Reader:
         name = raw.pop("name", None)
         if not isinstance(name, str) or not 0 < len(name) <= 100 or not name.isprintable():
             problem = (
-                "has no name"
+                "the key 'name' is missing"
                 if name is None
-                else f"name = {name!r}: 1 to 100 printable characters"
+                else f"invalid name {name!r}: expected 1 to 100 printable characters"
             )
             self._add_problem((*table_path, "name"), f"{self.noun} {number + 1}: {problem}")
             name = f"#{number + 1}"
@@ -335,10 +340,10 @@ class _Reader:
                 own_values[key] = _merge(defaults[key], own_values[key])
         values = {**defaults, **own_values}
         if "workload" not in values and len(self.problems) == problem_count:
-            self._add_problem(table_path, "has no workload", name)
+            self._add_problem(table_path, "the key 'workload' is missing", name)
         if "workload" not in values or len(self.problems) > problem_count:
             return None
-        self._drop_unfit_keys(own_values, values, table_path, name)
+        self._drop_inapplicable_keys(own_values, values, table_path, name)
         values["load"] = tuple(
             _resolve_path(self.path, file) for file in values.get("load", ())
         )
@@ -368,10 +373,10 @@ class _Reader:
         )
 
     def _read_table(self, raw: Any, table_path: TomlPath, name: str) -> dict[str, Any]:
-        """The keys of a scenario or of the defaults, as a scenario keeps them."""
+        """Validate and convert the keys of a scenario or of ``[defaults]``."""
         if not isinstance(raw, dict):
             self._add_problem(
-                table_path, "defaults = ...: write it as a table [defaults]", name
+                table_path, "defaults must be a table; start it with a [defaults] header", name
             )
             return {}
         values: dict[str, Any] = {}
@@ -387,14 +392,14 @@ class _Reader:
                 self._add_problem((*table_path, key), f"{key}: {error}", name)
         return values
 
-    def _drop_unfit_keys(
+    def _drop_inapplicable_keys(
         self,
         own_values: Mapping[str, Any],
         values: dict[str, Any],
         table_path: TomlPath,
         name: str,
     ) -> None:
-        """Drop keys that need another ``expect``; unless they come from the defaults, report them."""
+        """Drop keys that require a different ``expect``, and report those not from the defaults."""
         expect = values.get("expect", "valid")
         needed_expect = {"accept": "valid", "found": "invalid", "kinds": "invalid"}
         for key, needed in needed_expect.items():
@@ -402,7 +407,9 @@ class _Reader:
                 continue
             del values[key]
             if key in own_values:
-                text = f'{key} goes with expect = "{needed}", not with "{expect}"'
+                text = (
+                    f'{key} requires expect = "{needed}", but this scenario expects "{expect}"'
+                )
                 self._add_problem((*table_path, key), text, name)
         seeds = len(values.get("seeds", (1,)))
         if values.get("found", 0) > seeds:
@@ -434,5 +441,5 @@ def _merge(default: Any, own_value: Any) -> Any:
 
 
 def _resolve_path(file: Path, name: str) -> str:
-    """A path in a file, relative to the working directory."""
+    """Convert a path relative to ``file`` to one relative to the working directory."""
     return name if os.path.isabs(name) else os.path.relpath(file.parent / name)

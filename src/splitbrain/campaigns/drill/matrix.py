@@ -1,12 +1,12 @@
-"""Expands a drill's file to its scenarios: the cross product, each with a spec that can be run.
+"""Expands a drill file into scenarios, each with a spec that can be run.
 
-Each element of the lists workload, on and nemesis gives a scenario of its own.  If such a list has
-several elements, the scenario's name contains the element:
+There is one scenario for each combination of the ``workload``, ``on`` and ``nemesis`` lists. If a
+list has several elements, the element becomes part of the scenario's name:
 
     registers/cas-register/sim/partition+kill
 
-Every spec is resolved here, before anything starts, so a scenario that cannot be run is reported
-with the line of the wrong key.
+Every spec is resolved before anything starts, so a scenario that cannot be run is reported with the
+line number of the offending key.
 """
 
 from __future__ import annotations
@@ -46,17 +46,18 @@ from splitbrain.runner.specify import make_spec, rerun_command
 
 
 class Scenario(msgspec.Struct, frozen=True, kw_only=True):
-    """One workload on one substrate under one nemesis, to be run for each of its seeds.
+    """One workload on one substrate under one nemesis, run once for each of its seeds.
 
     Attributes:
-        name: unique in the drill.
-        line: of its header in the file.
+        name: unique within the drill.
+        line: the line number of its header.
         spec: the test, except for its seed.
-        seeds_needed: how many seeds must find an expected anomaly; None: all.
-        kinds: an expected invalid run must have one of these anomalies; empty: any.
-        schedule: the name of its faults at fixed times; empty if there are none.
-        missing: what its system or its substrate needs and this machine lacks, with a remedy; empty if
-            nothing is missing.
+        seeds_needed: how many seeds must find the expected anomaly, or None for all.
+        kinds: a run that is expected to be invalid must have one of these anomalies. If empty, any
+            anomaly counts.
+        schedule: the name of its fault schedule, or empty if it has none.
+        missing: the dependency that is not installed on this machine and how to install it, or
+            empty if nothing is missing.
     """
 
     name: str
@@ -72,12 +73,12 @@ class Scenario(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def faults(self) -> tuple[str, ...]:
-        """Its faults, for display."""
+        """The names of the scenario's faults, for display."""
         return (*self.spec.nemesis, *([f"schedule {self.schedule}"] if self.schedule else []))
 
 
 class Drill(msgspec.Struct, frozen=True, kw_only=True):
-    """All scenarios of a file, in its order."""
+    """All scenarios of a drill file, in file order."""
 
     name: str
     path: Path
@@ -85,7 +86,7 @@ class Drill(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Catalogs:
-    """Catalogs by the plugin files that a spec loads; each set of files is loaded once."""
+    """A cache of catalogs, keyed by plugin files, so that each set of files is loaded once."""
 
     def __init__(self) -> None:
         self._loaded: dict[tuple[str, ...], Catalog] = {}
@@ -96,20 +97,22 @@ class Catalogs:
         return self._loaded[load]
 
     def rerun_command(self, spec: TestSpec, directory: Path) -> str:
-        """The command line that repeats a run in that directory."""
+        """Return the command line that repeats the run in ``directory``."""
         return rerun_command(spec, catalogs.make_system(spec, self.of(spec.load)), directory)
 
 
 def shipped(kind: str = "drills") -> Mapping[str, str]:
-    """The files of that kind that come with splitbrain: the first paragraph of each, by name.
+    """Return the first paragraph of each bundled file of this kind, by file name.
 
     >>> "smoke.toml" in shipped()
     True
     """
-    return {path.name: _paragraph(path) for path in sorted(_home(kind).glob("*.toml"))}
+    return {
+        path.name: _paragraph(path) for path in sorted(_bundled_directory(kind).glob("*.toml"))
+    }
 
 
-def _home(kind: str) -> Path:
+def _bundled_directory(kind: str) -> Path:
     return Path(splitbrain.__file__).with_name(kind)
 
 
@@ -119,7 +122,7 @@ def _paragraph(path: Path) -> str:
 
 
 def find_file(requested: Path, kind: str = "drills") -> Path:
-    """The file of that path, or the shipped one of that name.
+    """Return ``requested`` if it exists, or else the bundled file of that name.
 
     Raises:
         RequestError: neither exists.
@@ -128,15 +131,15 @@ def find_file(requested: Path, kind: str = "drills") -> Path:
         return requested
     names = shipped(kind)
     if str(requested) in names:
-        return _home(kind) / requested
+        return _bundled_directory(kind) / requested
     raise RequestError(
-        f"{requested}: no such file; these come with splitbrain, by name alone: {', '.join(names)}"
+        f"{requested}: no such file. The bundled {kind} can be run by name: {', '.join(names)}"
     )
 
 
 def name_of(requested: Path, kind: str) -> str:
-    """The name by which a file is found: a shipped one only by its file name."""
-    shipped_path = _home(kind) / requested.name
+    """Return how to refer to a file in a command: a bundled file needs only its name."""
+    shipped_path = _bundled_directory(kind) / requested.name
     is_shipped = (
         shipped_path.exists() and find_file(requested, kind).resolve() == shipped_path.resolve()
     )
@@ -144,14 +147,14 @@ def name_of(requested: Path, kind: str) -> str:
 
 
 def read_drill(path: Path, catalogs: Catalogs, *, missing_fails: bool = False) -> Drill:
-    """Read and expand a drill's file.
+    """Read and expand a drill file.
 
     Args:
-        missing_fails: refuse scenarios whose system is not installed, instead of skipping them.
+        missing_fails: reject scenarios whose system is not installed, instead of skipping them.
 
     Raises:
-        MalformedFile: it cannot be read.
-        MalformedDrill: it has mistakes, all of which are named; or no scenario's system is installed.
+        MalformedFile: the file cannot be read.
+        MalformedDrill: the file has errors (all are listed), or none of its systems is installed.
     """
     form, mistakes = read_form(path)
     scenarios, further_mistakes = scenarios_of(form, catalogs)
@@ -160,7 +163,9 @@ def read_drill(path: Path, catalogs: Catalogs, *, missing_fails: bool = False) -
         problems += missing_systems(scenarios)
     runs = sum(len(scenario.seeds) for scenario in scenarios)
     if runs > SEEDS_MAX:
-        problems.append(Problem(line=1, text=f"plans {runs} runs; at most {SEEDS_MAX}"))
+        problems.append(
+            Problem(line=1, text=f"the drill has {runs} runs, but the limit is {SEEDS_MAX}")
+        )
     if problems:
         raise MalformedDrill(path, problems)
     return Drill(name=form.name, path=path, scenarios=tuple(scenarios))
@@ -169,7 +174,7 @@ def read_drill(path: Path, catalogs: Catalogs, *, missing_fails: bool = False) -
 def scenarios_of(
     form: DrillForm, catalogs: Catalogs
 ) -> tuple[list[Scenario], tuple[Problem, ...]]:
-    """The scenarios of a file that can be run, and the mistakes in the others."""
+    """Return the scenarios that can be run, and the errors in the others."""
     problems: list[Problem] = []
     scenarios = [
         scenario for row in form.scenarios for scenario in _expand(row, catalogs, problems)
@@ -180,7 +185,7 @@ def scenarios_of(
 def _expand(
     form: ScenarioForm, catalogs: Catalogs, problems: list[Problem]
 ) -> Iterator[Scenario]:
-    """The scenarios of one entry; mistakes are appended to ``problems``."""
+    """Yield the scenarios of one entry, and append any errors to ``problems``."""
     try:
         catalog = catalogs.of(form.settings.get("load", ()))
     except SplitbrainError as error:
@@ -195,7 +200,8 @@ def _expand(
                 "nemesis": ",".join(nemesis),
                 "seed": form.seeds[0],
             }
-            if "faults" not in given:  # a default of the drill, for scenarios with faults
+            # Ignore the drill's default, which is for fault schedules
+            if "faults" not in given:
                 given["skip_unsupported"] = False
             spec, missing = _make_spec(given, catalog)
         except SplitbrainError as error:
@@ -216,7 +222,7 @@ def _expand(
 
 
 def _make_spec(given: Mapping[str, Any], catalog: Catalog) -> tuple[TestSpec, str]:
-    """The test's spec, and what this machine lacks for it."""
+    """Return the test's spec, and a description of any dependency that is not installed."""
     try:
         spec = make_spec(given, catalog)
         resolve(spec, catalog)
@@ -224,7 +230,7 @@ def _make_spec(given: Mapping[str, Any], catalog: Catalog) -> tuple[TestSpec, st
         make_substrate = catalog.substrates[given["on"]]
         if not isinstance(error, NotInstalled) and make_substrate().supports:
             raise
-        # Reading a schedule requires a test that can be run.
+        # A schedule can only be read for a test that can be run, so omit it.
         without_faults = {**given, "faults": None, "skip_unsupported": False}
         return make_spec(without_faults, catalog), _one_line(error)
     return spec, ""
@@ -251,11 +257,11 @@ _KEY_OF_KIND: Mapping[str, str] = {
     "option": "options",
     "topology": "topology",
 }
-"""The kind of an unknown name -> the key that contains it."""
+"""Maps the kind of an unknown name to the key that contains the name."""
 
 
 def _problem(form: ScenarioForm, error: SplitbrainError, key: str = "") -> Problem:
-    """The mistake in a scenario, with the line of the wrong key."""
+    """Convert an error into a ``Problem`` that points to the line of the offending key."""
     text = _one_line(error)
     if isinstance(error, UnknownName):
         key = _KEY_OF_KIND.get(error.kind, "")
@@ -267,7 +273,7 @@ def _problem(form: ScenarioForm, error: SplitbrainError, key: str = "") -> Probl
         key = "faults"
     elif isinstance(error, Unsupported):
         key = "faults" if text.startswith("scheduled") else "nemesis"
-    elif text.startswith("--"):  # names a flag of the command line; here it is a key
+    elif text.startswith("--"):  # the message names a command-line flag; in a drill it is a key
         text = text.removeprefix("--")
         key = text.split(" ", 1)[0]
     line = form.key_lines.get(key, form.key_lines.get(key.split(".")[0], form.line))
@@ -288,11 +294,11 @@ def missing_systems(scenarios: Sequence[Scenario]) -> Iterator[Problem]:
 
 
 def _duplicate_names(form: DrillForm, scenarios: list[Scenario]) -> Iterator[Problem]:
-    """Names that two scenarios share, in the file or after their lists are expanded."""
+    """Yield a problem for each duplicate scenario name, before or after lists are expanded."""
     lines_by_name: dict[str, int] = {}
     for row in form.scenarios:
         if row.name in lines_by_name:
-            text = f"this name stands already at line {lines_by_name[row.name]}"
+            text = f"this name is already used on line {lines_by_name[row.name]}"
             yield Problem(line=row.line, scenario=row.name, text=text)
         lines_by_name.setdefault(row.name, row.line)
     base = {row.line: row.name for row in form.scenarios}
@@ -300,5 +306,5 @@ def _duplicate_names(form: DrillForm, scenarios: list[Scenario]) -> Iterator[Pro
     for scenario in scenarios:
         line = first_line.setdefault(scenario.name, scenario.line)
         if base[line] != base[scenario.line]:
-            text = f"the scenario at line {line} is called {scenario.name!r} too"
+            text = f"the name {scenario.name!r} is also used by the scenario on line {line}"
             yield Problem(line=scenario.line, scenario=base[scenario.line], text=text)

@@ -1,9 +1,9 @@
-"""Makes simulated runs before their turn, in a worker pool.
+"""Starts simulated runs ahead of their turn, in a worker pool.
 
-The history of a simulation depends only on its seed, so it can be made in any process.  A run on real
-processes depends on the wall clock, so the drill makes it in its turn, while no other run is in
-progress.  While the drill waits for one result, the pool starts the following runs, up to the next one
-that is not simulated.
+The history of a simulation depends only on its seed, so any process can produce it. A run on real
+processes is sensitive to timing, so it runs in its turn, with no other run in progress. While the
+drill waits for one result, the pool starts the following runs, up to the next one that is not
+simulated.
 """
 
 from __future__ import annotations
@@ -28,15 +28,15 @@ from splitbrain.runner.result import RunResult
 from splitbrain.runner.run import BrokenRun, run
 
 WORTH_S = 5.0
-"""If the runs take less than this in total, no workers are started."""
+"""No workers are started if the runs are expected to take less than this in total."""
 _POLL_S = 0.1
 """The interval at which workers report their progress, and signals are forwarded to them."""
 _TURNS_AHEAD = 8
-"""How many turns ahead runs are made, per worker; a drill that is killed loses unreported runs."""
+"""How far ahead each worker may run, in turns. A killed drill loses its unreported runs."""
 
 
 def parallel_ranges(plan: Plan) -> Iterator[range]:
-    """Successive simulated turns that may run in parallel, if they take long enough."""
+    """Yield the ranges of consecutive simulated turns that are worth running in parallel."""
     specs = enumerate(map(plan.spec, plan.turns))
     for is_simulated, group in groupby(
         specs, key=lambda indexed: indexed[1].substrate == "sim"
@@ -48,10 +48,10 @@ def parallel_ranges(plan: Plan) -> Iterator[range]:
 
 
 class ParallelRuns:
-    """The ``EarlyRuns`` of a drill.  As a context manager, it stops its workers.
+    """Implements ``EarlyRuns`` with a worker pool, which is stopped when the context exits.
 
     Args:
-        progress: returns the callback for the progress of the next run, if there is one.
+        progress: returns the progress callback for the next run, or None.
     """
 
     def __init__(
@@ -78,8 +78,8 @@ class ParallelRuns:
         self._pool.close()
 
     def has_started(self, turn_index: int) -> bool:
-        """Whether the run of that turn has started; also starts the runs that are possible now."""
-        if not self._next_turns(turn_index):  # it needs the whole machine
+        """Start any runs that can start now, and return whether this turn's run has started."""
+        if not self._next_turns(turn_index):  # this run needs the machine to itself
             self._pool.close()
         self._start_turns(turn_index)
         return turn_index in self._results or turn_index in self._pool.running
@@ -96,7 +96,7 @@ class ParallelRuns:
                     if index == turn_index and state is not None and show is not None:
                         show(state)
         result, seconds = self._results.pop(turn_index)
-        if result.directory is not None:  # later runs have changed ``latest`` already
+        if result.directory is not None:  # later runs have already moved ``latest``
             with contextlib.suppress(OSError):
                 point_latest(self._store, result.directory)
         return result, seconds
@@ -109,7 +109,7 @@ class ParallelRuns:
         return range(0)
 
     def _start_turns(self, first_index: int) -> None:
-        """Start the runs from that turn on, in order, while workers are free."""
+        """Start runs in order, beginning at ``first_index``, while workers are free."""
         for index in self._next_turns(first_index):
             if index in self._results or index in self._pool.running:
                 continue
@@ -127,8 +127,8 @@ class ParallelRuns:
             directory = self._directories.pop(index, None)
             if isinstance(value, WorkerExit):
                 error = HostError(
-                    f"the process of this run has ended ({value.reason}); if memory was short, "
-                    "--jobs 1 takes less"
+                    f"the worker process for this run exited ({value.reason}). If it ran out "
+                    "of memory, try --jobs 1"
                 )
                 self._results[index] = BrokenRun.of(error, str(error), directory), 0.0
             else:
@@ -140,7 +140,7 @@ _WORKER_CATALOGS = Catalogs()
 
 
 def _run_in_worker(spec: TestSpec, store: Path) -> tuple[RunResult | BrokenRun, float]:
-    """Make one run, and report its directory and its progress as the task's status."""
+    """Execute one run, and report its directory and progress as the task's status."""
     directory: Path | None = None
     reported_s = 0.0
 

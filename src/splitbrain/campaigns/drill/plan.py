@@ -1,8 +1,9 @@
-"""Which runs a drill makes, in which order, and how long they may take; nothing is run here.
+"""Selects and orders the runs of a drill, and estimates their duration. Nothing is run.
 
-Seeds that failed in an earlier drill come first, then every scenario in the file's order with its
-remaining seeds.  A shard is a subset of the scenarios.  Shards depend only on the file, so on every
-machine they are disjoint and together complete.  Expected times are balanced among them.
+Seeds that failed in an earlier drill come first, followed by the remaining seeds of each scenario
+in file order. A shard is a subset of the scenarios. Shards depend only on the file, so they never
+overlap and together cover every scenario, even when they run on different machines. They are
+balanced by expected duration.
 """
 
 from __future__ import annotations
@@ -16,21 +17,21 @@ from splitbrain.campaigns.drill.matrix import Drill, Scenario
 from splitbrain.contracts.spec import TestSpec
 
 _SIM_SPEED = 20.0
-"""Simulated seconds per second, including judging; measured 25 to 50 at 100 operations a second."""
+"""Simulated seconds per second, including checking. Measured: 25 to 50 at 100 operations/s."""
 _SIM_EXTRA_S = 2.0
-"""Start, final phase, judging and report of a simulated run."""
+"""The fixed cost of a simulated run: startup, final phase, checking and report."""
 _CLIENT_HZ = 30.0
 """Operations per second of one client without a rate limit, with some contention."""
 _REAL_EXTRA_S = 10.0
-"""Start of the nodes, final phase, judging and report of a run on real processes."""
+"""The fixed cost of a run on real processes: node startup, final phase, checking and report."""
 
 
 class Turn(msgspec.Struct, frozen=True):
     """One planned run.
 
     Attributes:
-        scenario: index of its scenario in the drill.
-        repeated: its seed failed in an earlier drill.
+        scenario: the index of its scenario in the drill.
+        repeated: whether its seed failed in an earlier drill.
     """
 
     scenario: int
@@ -39,11 +40,11 @@ class Turn(msgspec.Struct, frozen=True):
 
 
 class Plan(msgspec.Struct, frozen=True, kw_only=True):
-    """The turns of a drill, or of one shard of it.
+    """The turns of a drill, or of one of its shards.
 
     Attributes:
-        members: indices of the scenarios of this shard, including those that are skipped because this
-            machine lacks something.
+        members: the indexes of this shard's scenarios, including those that are skipped because a
+            dependency is not installed.
     """
 
     drill: Drill
@@ -52,7 +53,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     shard: str = ""
 
     def groups(self) -> Iterator[tuple[int, tuple[Turn, ...]]]:
-        """Successive turns of the same scenario, grouped."""
+        """Group consecutive turns of the same scenario."""
         for scenario, turns in groupby(self.turns, key=lambda turn: turn.scenario):
             yield scenario, tuple(turns)
 
@@ -73,11 +74,11 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def seconds(self) -> float:
-        """Expected wall time of all turns, one after the other."""
+        """The expected wall-clock time if all turns run sequentially."""
         return self.wall_s(1)
 
     def wall_s(self, jobs: int) -> float:
-        """Expected wall time if that many simulated runs are made in parallel."""
+        """Return the expected wall-clock time with ``jobs`` simulated runs in parallel."""
         return sum(
             estimate_s(spec) / (jobs if spec.substrate == "sim" else 1)
             for spec in map(self.spec, self.turns)
@@ -112,7 +113,10 @@ def make_plan(
 
 
 def shard_members(scenarios: Sequence[Scenario], number: int, count: int) -> frozenset[int]:
-    """Indices of one shard's scenarios: each, the longest first, goes to the shard with least time."""
+    """Return the indexes of the scenarios in one shard.
+
+    Scenarios are assigned longest first, each to the shard with the least total time so far.
+    """
     seconds = [estimate_s(scenario.spec) * len(scenario.seeds) for scenario in scenarios]
     shard_seconds = [0.0] * count
     own_members = set()
@@ -125,7 +129,7 @@ def shard_members(scenarios: Sequence[Scenario], number: int, count: int) -> fro
 
 
 def estimate_s(spec: TestSpec) -> float:
-    """Expected wall time of a run, before the speed of the machine is known.
+    """Estimate the wall-clock time of a run, before the speed of the machine is known.
 
     >>> estimate_s(TestSpec(workload="register", time_limit_s=60))
     70.0
@@ -141,8 +145,9 @@ def estimate_s(spec: TestSpec) -> float:
 class Pace:
     """Predicts the duration of runs from earlier ones.
 
-    The next run of a scenario is expected to take as long as its longest so far.  Its first run is
-    expected to take the estimate, or more if runs on the same substrate have exceeded theirs.
+    The next run of a scenario is expected to take as long as its longest run so far. For the first
+    run, ``estimate_s`` is used, scaled up if runs on the same substrate have exceeded their
+    estimates.
     """
 
     def __init__(self) -> None:

@@ -1,10 +1,10 @@
-"""The runs of a drill, one after the other, and the record of their results.
+"""Executes the runs of a drill in order, and records their results.
 
 The record is written after each run, and all outputs after each scenario, so a drill that is killed
-leaves its results so far.  A run that breaks does not stop the others; a signal does, after the run
-that it ended has been judged.
+keeps its results so far. An error in one run does not stop the others. A signal stops the drill
+once the interrupted run has been checked.
 
-All side effects are in ``Effects``, so that a test can run a drill with its own runs and clock.
+All side effects go through ``Effects``, so that tests can supply fake runs and a fake clock.
 """
 
 from __future__ import annotations
@@ -44,13 +44,13 @@ from splitbrain.runner.result import RunResult
 from splitbrain.runner.run import BrokenRun
 
 Run = Callable[[TestSpec, Path], RunResult]
-"""Runs one test, with its run directory made in the given store."""
+"""Runs one test, and creates its run directory in the given results directory."""
 RerunCommand = Callable[[TestSpec, Path], str]
-"""Returns the command line that repeats a spec, whose run is in that directory."""
+"""Returns the command line that repeats a run, given its spec and directory."""
 
 
 class Gate:
-    """Decides whether a run may start: not after a signal, and not if it would exceed the deadline."""
+    """Keeps runs from starting after a signal, or if they would exceed the deadline."""
 
     def __init__(
         self,
@@ -68,7 +68,7 @@ class Gate:
         self._was_interrupted = False
 
     def why_not(self, turn: Turn) -> str:
-        """Why a run must not start; empty if it may."""
+        """Return the reason why a run must not start, or an empty string if it may."""
         if self._was_interrupted or self._is_stopped():
             return INTERRUPTED
         if self._end_s is not None:
@@ -87,10 +87,10 @@ class DrillSettings(msgspec.Struct, frozen=True, kw_only=True):
     """The settings of a drill.
 
     Attributes:
-        directory: of its outputs and, in a subdirectory, its runs.
-        command: the command line that runs it again.
-        deadline_s: seconds from its start within which all runs must end; None: no limit.
-        ci: the CI job that runs it.
+        directory: where the outputs are written. Runs go in a subdirectory.
+        command: the command line that reruns the drill.
+        deadline_s: all runs must finish within this many seconds of the start. None means no limit.
+        ci: the CI job that runs the drill.
     """
 
     directory: Path
@@ -101,7 +101,7 @@ class DrillSettings(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def runs(self) -> Path:
-        """The store of its runs."""
+        """The results directory for the drill's runs."""
         return self.directory / "runs"
 
 
@@ -109,7 +109,7 @@ class RunReport(msgspec.Struct, frozen=True, kw_only=True):
     """One run, as it is reported to the user.
 
     Attributes:
-        number: of the run, from 1, among ``total``.
+        number: the position of the run, from 1 to ``total``.
     """
 
     number: int
@@ -123,34 +123,34 @@ def save_record(record: DrillRecord, directory: Path) -> None:
     """Write drill.json.
 
     Raises:
-        HostError: it cannot be written.
+        HostError: the file cannot be written.
     """
     write_bytes(directory / "drill.json", record_json(record))
 
 
 class EarlyRuns(Protocol):
-    """Makes runs before their turn; see ``parallel``, which makes them in parallel."""
+    """Starts runs ahead of their turn. Implemented in ``parallel``."""
 
     def has_started(self, turn_index: int) -> bool:
         """Whether the run of that turn has already started."""
 
     def result(self, turn_index: int) -> tuple[RunResult | BrokenRun, float]:
-        """Wait for the run of that turn; returns what ``attempt`` does."""
+        """Wait for the run of that turn, and return the same values as ``attempt``."""
 
 
 class Effects(msgspec.Struct, frozen=True, kw_only=True):
     """The side effects of a drill.
 
     Attributes:
-        rerun_command: called only if ``run`` failed.
-        clock: seconds, monotonic.
-        is_stopped: whether the user has asked to stop.
+        rerun_command: called only if ``run`` raised an error.
+        clock: returns monotonic time in seconds.
+        is_stopped: returns whether the user has interrupted the drill.
         outputs: writes all outputs of a record into a directory.
-        complain: called with one line for each output that could not be written.
+        on_error: called with one line for each output that could not be written.
         warn: called with one line for any other problem.
-        seeds: the file of failing seeds; None: they are not stored.
-        save: writes the record alone, before and after each run.
-        early_runs: makes runs of a plan before their turn, as far as the gate allows.
+        seeds: the file of failing seeds, or None if they are not stored.
+        save: writes only the record, before and after each run.
+        early_runs: starts runs ahead of their turn, if the gate allows.
     """
 
     run: Run
@@ -159,7 +159,7 @@ class Effects(msgspec.Struct, frozen=True, kw_only=True):
     is_stopped: Callable[[], bool]
     outputs: Callable[[DrillRecord, Path], None]
     report: Callable[[RunReport], None]
-    complain: Callable[[str], None]
+    on_error: Callable[[str], None]
     warn: Callable[[str], None]
     seeds: SeedFile | None = None
     save: Callable[[DrillRecord, Path], None] = save_record
@@ -167,7 +167,7 @@ class Effects(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def run_drill(plan: Plan, setting: DrillSettings, effects: Effects) -> DrillRecord:
-    """Run a planned drill to its end; ``verdicts.exit_code`` gives the exit code of its record."""
+    """Execute a plan and return its record. ``verdicts.exit_code`` computes the exit code."""
     progress = _DrillProgress(plan, setting, effects)
     progress.write_outputs()
     early_runs = effects.early_runs or (lambda *_: nullcontext())
@@ -248,7 +248,7 @@ class _DrillProgress:
             status=status,
         )
         self.effects.report(report)
-        # If some seeds may miss the bug, the result of a single one means nothing.
+        # If only some seeds have to find the bug, a single seed neither passes nor fails.
         informative &= run.reason != "unfinished" and scenario.seeds_needed is None
         if self.effects.seeds is not None and informative:
             outcome = SeedOutcome(
@@ -264,20 +264,20 @@ class _DrillProgress:
 
     def _save(self) -> None:
         save = partial(self.effects.save, self.record(), self.setting.directory)
-        self._write(save, self.effects.complain)
+        self._write(save, self.effects.on_error)
 
     def write_outputs(self) -> None:
         write = partial(self.effects.outputs, self.record(), self.setting.directory)
-        self._write(write, self.effects.complain)
+        self._write(write, self.effects.on_error)
 
-    def _write(self, write: Callable[[], None], complain: Callable[[str], None]) -> None:
-        """Report a file that cannot be written, and go on with the drill."""
+    def _write(self, write: Callable[[], None], on_error: Callable[[str], None]) -> None:
+        """Call ``write``. If it fails, report the error and let the drill continue."""
         try:
             write()
         except (SplitbrainError, OSError) as error:
-            complain(one_line(str(error)))
-        except Exception as error:  # noqa: BLE001 - a broken page must not end the drill
-            complain(report_unexpected(error))
+            on_error(one_line(str(error)))
+        except Exception as error:  # noqa: BLE001  # an error in a page must not stop the drill
+            on_error(report_unexpected(error))
 
     def record(self) -> DrillRecord:
         plan, setting = self.plan, self.setting
@@ -330,15 +330,15 @@ def attempt(
     clock: Callable[[], float],
     newest_run: Callable[[], Path | None],
 ) -> tuple[RunResult | BrokenRun, float]:
-    """Make one run, and return its result or its error, and how long it took.
+    """Execute one run, and return its result or error together with its duration.
 
-    ``newest_run`` finds the directory of a run that raises an error.
+    ``newest_run`` is used to find the directory of a run that raised an error.
     """
     previous_run = newest_run()
     began_s = clock()
     try:
         result: RunResult | BrokenRun = run(spec, store)
-    except (Exception, SystemExit) as error:  # noqa: BLE001 - a broken run must not end the drill
+    except (Exception, SystemExit) as error:  # noqa: BLE001  # one failed run must not stop the drill
         sentence = (
             str(error) if isinstance(error, SplitbrainError) else report_unexpected(error)
         )
@@ -357,11 +357,11 @@ def _latest_run(store: Path) -> Path | None:
 def record_of(
     result: RunResult | BrokenRun, scenario: Scenario, rerun_command: RerunCommand
 ) -> RunRecord:
-    """The row of a run in drill.json and experiment.json; the scenario's spec has the run's seed."""
+    """Build a run's row for drill.json or experiment.json. ``scenario.spec`` has its seed."""
     directory = "" if result.directory is None else str(result.directory)
     if isinstance(result, BrokenRun):
         command = ""
-        with contextlib.suppress(Exception):  # the cause of the error may also affect this
+        with contextlib.suppress(Exception):  # this may fail for the same reason as the run
             command = rerun_command(scenario.spec, Path(directory))
         return RunRecord(
             seed=scenario.spec.seed,
@@ -380,12 +380,15 @@ def record_of(
         reason = "no-figure"
     missed += absent
     if result.invalid and scenario.kinds and not matches_expected(scenario.kinds, kinds):
-        missed += (f"found {', '.join(kinds)}; demanded one of {', '.join(scenario.kinds)}",)
+        missed += (
+            f"found {', '.join(kinds)}, but expected one of: {', '.join(scenario.kinds)}",
+        )
     return RunRecord(
         seed=result.seed,
         verdict=result.verdict,
         exit_code=result.exit_code,
         sentence=one_line(result.sentence),
+        details=result.details,
         reason=reason,
         missed=missed,
         kinds=kinds,
@@ -397,5 +400,5 @@ def record_of(
 
 
 def one_line(text: str) -> str:
-    """The text on one line, without unpaired surrogates, which cannot be encoded."""
+    """Collapse text to one line, and replace unpaired surrogates, which cannot be encoded."""
     return " ".join(text.encode(errors="replace").decode().split())

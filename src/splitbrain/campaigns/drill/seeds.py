@@ -1,14 +1,14 @@
-"""``seeds.toml``: seeds that did not come out as expected, beside the drill's file.
+"""``seeds.toml``: the seeds that had an unexpected result, stored next to the drill file.
 
-The next drill runs them first.  People may add and remove entries by hand.  A seed is removed once
-it has passed five times in a row: in simulation one pass would be enough, on real processes it says
-little.
+The next drill runs these seeds first. Entries can be added and removed by hand. A seed is removed
+after five consecutive passes. One pass would be enough in simulation, but it proves little on real
+processes.
 
     [smoke."registers/sim"]
     7 = { verdict = "invalid", since = "2026-11-25", passes = 0 }
 
-Several drills may share one file.  To change it, a drill locks its directory, reads it again, and
-replaces it atomically, so no entry is lost and no reader sees a part of it.
+Several drills can share one file. To update it, a drill locks the directory, rereads the file and
+replaces it atomically, so no entry is lost and readers never see a partial file.
 """
 
 from __future__ import annotations
@@ -28,22 +28,22 @@ from splitbrain.history.text import read_text
 from splitbrain.results.runs import locked, write_bytes
 
 PASSES_TO_FORGET = 5
-"""After this many passes in a row a seed is no longer run first."""
+"""A seed is removed from the file after this many consecutive passes."""
 
 _HEADER = f"""\
-# Seeds that did not come out as expected; splitbrain drill runs them first.
-# An entry goes after {PASSES_TO_FORGET} passes in a row, or when you remove it.
+# Seeds that had an unexpected result. splitbrain drill runs them first.
+# An entry is removed after {PASSES_TO_FORGET} consecutive passes. You can also remove it by hand.
 """
 
 
 class FailingSeed(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """What is stored about a seed.
+    """An entry of the seeds file.
 
     Attributes:
-        verdict: its result when it last failed.
-        since: the day of its first failure.
-        passes: how often in a row it has passed since its last failure.
-        note: written by people; it is preserved.
+        verdict: the result of the seed's most recent failure.
+        since: the date of its first failure.
+        passes: the number of consecutive passes since its last failure.
+        note: free text added by a user, which is preserved.
     """
 
     verdict: str = ""
@@ -57,12 +57,13 @@ Entries = dict[str, dict[str, dict[int, FailingSeed]]]
 
 
 class SeedOutcome(msgspec.Struct, frozen=True, kw_only=True):
-    """The result of a seed.
+    """The result of running one seed.
 
     Attributes:
-        verdict: its verdict, or what was wrong despite the expected verdict (a figure ``missed`` ...).
-        passed: whether everything was as expected.
-        day: today.
+        verdict: the run's verdict. If the verdict was the expected one, this is the reason why the
+            run did not pass, such as ``missed`` for an acceptance limit.
+        passed: whether the run met all expectations.
+        day: today's date.
     """
 
     scenario: str
@@ -73,10 +74,10 @@ class SeedOutcome(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def read_seeds(path: Path) -> Entries:
-    """The entries of a file; none if there is no file.
+    """Read the entries of a seeds file. A missing file has no entries.
 
     Raises:
-        MalformedFile: it is malformed; the error names the line.
+        MalformedFile: the file is malformed. The error includes the line number.
     """
     if not path.exists():
         return {}
@@ -86,11 +87,14 @@ def read_seeds(path: Path) -> Entries:
     except tomllib.TOMLDecodeError as error:
         match = re.search(r"at line (\d+)", str(error))
         line = int(match[1]) if match else None
-        raise MalformedFile(path, line, f"not a file of seeds: {error}") from error
+        raise MalformedFile(path, line, f"invalid seeds file: {error}") from error
     lines = line_index(text)
 
     def entry_error(*at: str) -> MalformedFile:
-        words = '[drill."scenario"] with lines such as 7 = { verdict = "invalid" } are needed'
+        words = (
+            'expected a [drill."scenario"] table with entries such as 7 = { verdict = '
+            '"invalid" }'
+        )
         return MalformedFile(path, line_of(lines, at), f"{'.'.join(at)}: {words}")
 
     entries: Entries = {}
@@ -112,27 +116,27 @@ def read_seeds(path: Path) -> Entries:
 
 
 class SeedFile:
-    """The file, as one drill uses it."""
+    """One drill's view of a seeds file."""
 
     def __init__(self, path: Path, drill: str) -> None:
         self.path = path
         self._drill = drill
 
     def failed_seeds(self) -> Mapping[str, tuple[int, ...]]:
-        """Seeds that failed before, by scenario.
+        """Return the seeds that failed before, by scenario.
 
         Raises:
-            MalformedFile: it is not what it should be.
+            MalformedFile: the file is malformed.
         """
         scenarios = read_seeds(self.path).get(self._drill, {})
         return {scenario: tuple(sorted(seeds)) for scenario, seeds in scenarios.items()}
 
     def record(self, outcome: SeedOutcome) -> None:
-        """Store a failure, count a pass, or remove a seed that has passed often enough.
+        """Record a failure, count a pass, or remove a seed that has passed often enough.
 
         Raises:
-            MalformedFile: the file has become malformed meanwhile.
-            HostError: it cannot be written.
+            MalformedFile: the file has become malformed since the drill started.
+            HostError: the file cannot be written.
         """
         try:
             with locked(self.path.parent):
@@ -157,7 +161,7 @@ def _update_entries(entries: Entries, drill: str, outcome: SeedOutcome) -> bool:
 
 
 def _toml(entries: Entries) -> str:
-    """The file's text.
+    """Format the entries as TOML.
 
     >>> print(_toml({"a": {"b c": {7: FailingSeed(verdict="invalid", since="2026-11-25")}}})[-72:])
     [a."b c"]
@@ -185,5 +189,5 @@ def _key(word: str) -> str:
 
 
 def _quoted(text: str) -> str:
-    """A TOML string: like JSON's, but non-ASCII characters are not escaped, and DEL is."""
+    """Quote a TOML string. Unlike in JSON, DEL is escaped and non-ASCII characters are not."""
     return json.dumps(text, ensure_ascii=False).replace("\x7f", "\\u007f")

@@ -1,13 +1,13 @@
-"""The results of a run, a scenario and a whole drill: pure functions of their records.
+"""Computes the status of runs and scenarios, and a drill's exit code, from their records.
 
-A run is as expected (``passed``), not as expected (``failed``), undecided (``unknown``) or could
-not be run (``error``).  A scenario has the worst status of its runs, except that only some of its
-seeds may have to find an expected anomaly (``found``).  The exit code of a drill is 0 if all is as
-expected, else the worst in the order 1, 4, 2, 3.
+A run either had the expected result (``passed``), had a different one (``failed``), was undecided
+(``unknown``) or could not be run (``error``). A scenario has the worst status of its runs, unless
+``found`` requires only some of its seeds to find the expected anomaly. The exit code is 0 if
+everything passed. Otherwise it is the most severe code, in the order 1, 4, 2, 3.
 
-Runs that were left out have not passed: a scenario cut short by the deadline is undecided, and so
-is one that was interrupted, whatever ``--unknown`` says.  Scenarios of another shard, or of a
-system that is not installed, do not count.
+Skipped runs do not count as passed. A scenario that the deadline cut short is undecided. An
+interrupted scenario is undecided too, regardless of ``--unknown``. Scenarios are ignored if they
+belong to another shard or their system is not installed.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ _AT_LEAST = frozenset({"availability"})
 
 
 def run_status(run: RunRecord, scenario: Scenario) -> Status:
-    """Whether a run has the result that its scenario expects."""
+    """Compare a run's result with what its scenario expects."""
     if run.verdict == "error":
         return "error"
     if run.verdict == "unknown" and scenario.expect != "unknown":
@@ -57,7 +57,7 @@ def run_status(run: RunRecord, scenario: Scenario) -> Status:
 def scenario_status(
     scenario: Scenario, runs: Sequence[RunRecord], skipped_counts: Mapping[str, int]
 ) -> Status:
-    """The status of a finished scenario; ``skipped_counts`` counts the seeds left out, by reason."""
+    """Return a finished scenario's status. ``skipped_counts`` counts skipped seeds by reason."""
     counts = Counter(run_status(run, scenario) for run in runs)
     skipped = sum(skipped_counts.values())
     if scenario.seeds_needed is not None:
@@ -66,13 +66,13 @@ def scenario_status(
             return "failed"
         if counts["passed"] >= scenario.seeds_needed and not counts["error"]:
             return "passed"
-        counts["failed"] = 0  # some seeds may miss the bug, so these failures decide nothing
+        counts["failed"] = 0  # some seeds are allowed to miss the bug
     counts["skipped"] += skipped
     return next((status for status in STATUSES if counts[status]), "skipped")
 
 
 def skipped_why(runs: Sequence[RunRecord], skipped_counts: Mapping[str, int]) -> str:
-    """Why seeds were skipped, and how many.
+    """Describe how many seeds were skipped and why.
 
     The exit code depends on the first word.
     """
@@ -125,12 +125,12 @@ def _is_figure(value: Any) -> bool:
 def shortfalls(
     accept: Accept, figures: Mapping[str, float]
 ) -> tuple[tuple[str, ...], tuple[str, ...]]:
-    """One line for each figure that was not reached, and one for each that is missing.
+    """Return one message for each limit that was not met, and one for each missing figure.
 
     A run with a missing figure is undecided, never passed.
 
     >>> shortfalls(Accept(recovery_s=15, availability=0.5), {"recovery_s": 17.25})
-    (('recovery-seconds 17.25, at most 15 accepted',), ('no figure for availability',))
+    (('recovery-seconds is 17.25, above the limit of 15',), ('availability was not measured',))
     """
     missed, absent = [], []
     for key, name in ACCEPT_KEYS.items():
@@ -138,9 +138,9 @@ def shortfalls(
         if limit is None:
             continue
         if name not in figures:
-            absent.append(f"no figure for {key}")
+            absent.append(f"{key} was not measured")
         elif name in _AT_LEAST and figures[name] < limit:
-            missed.append(f"{key} {figures[name]:g}, at least {limit:g} demanded")
+            missed.append(f"{key} is {figures[name]:g}, below the minimum of {limit:g}")
         elif name not in _AT_LEAST and figures[name] > limit:
-            missed.append(f"{key} {figures[name]:g}, at most {limit:g} accepted")
+            missed.append(f"{key} is {figures[name]:g}, above the limit of {limit:g}")
     return tuple(missed), tuple(absent)

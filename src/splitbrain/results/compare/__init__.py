@@ -1,12 +1,12 @@
-"""Two stored runs side by side: what was set, what was found, and how clients fared under faults.
+"""Compares two stored runs: their settings, their anomalies, and their behavior under faults.
 
     comparison = compare_runs(Path("store/register/A"), Path("store/register/B"))
-    comparison.summary                  what matters, in sentences
-    comparison_page(comparison)         one offline HTML page
+    comparison.summary                  the main differences, as sentences
+    comparison_page(comparison)         a self-contained HTML page
 
-``comparing`` makes the ``Comparison``; the terminal's ``text``, ``--json`` and the ``page`` show it.
-``fault_effects`` measures what clients saw under each fault, and ``figures`` tests whether chance can
-explain a difference.
+``comparing`` builds the ``Comparison``, which ``text``, ``page`` and ``--json`` display.
+``fault_effects`` measures what clients observed during each fault, and ``figures`` tests whether a
+difference could be due to chance.
 """
 
 from __future__ import annotations
@@ -23,13 +23,11 @@ from splitbrain.results.runs import StoredRun, is_run, read_run
 def compare_runs(first: Path, second: Path) -> Comparison:
     """Compare two stored runs.
 
-    Args:
-        first: a run directory, or a file in it, such as its report.
-        second: likewise.
+    Each argument is a run directory, or a file in one, such as its report.
 
     Raises:
-        MalformedFile: one cannot be read, or is no run.
-        NewerStore: a newer version wrote one of them.
+        MalformedFile: a path cannot be read or is not a run.
+        NewerStore: a run was written by a newer version.
     """
     return compare(_read(first), _read(second))
 
@@ -46,10 +44,10 @@ def _read(path: Path) -> StoredRun:
 
 
 def _why_not_a_run(directory: Path) -> str:
-    """Why a directory cannot be compared, and which run in it can be."""
+    """Explain why a directory cannot be compared, and suggest a run inside it."""
     for file, kind in (("drill.json", "a drill"), ("experiment.json", "an experiment")):
         if (directory / file).is_file():
             run = next((spec.parent for spec in sorted(directory.rglob("spec.json"))), None)
             example = f", such as {run}" if run is not None else ""
-            return f"{kind}, not a run; name one of its runs{example}"
+            return f"this is {kind}, not a run; specify one of its runs{example}"
     return "not a run directory (it has no spec.json)"

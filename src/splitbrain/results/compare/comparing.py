@@ -1,4 +1,4 @@
-"""Compares two stored runs: a pure function, whose result holds everything that is shown."""
+"""Builds the ``Comparison`` of two stored runs, which holds everything that is displayed."""
 
 from __future__ import annotations
 
@@ -34,15 +34,15 @@ from splitbrain.results.report.tables import label
 from splitbrain.results.runs import StoredRun
 from splitbrain.results.stored_result import tried_faults_of
 from splitbrain.results.text import first_sentence, key_text, plural, shorten, shorten_clauses
-from splitbrain.results.verdict_text import EXPLANATION_MAX, verdict_sentence
+from splitbrain.results.verdict_text import EXPLANATION_MAX, verdict_text
 
 _NO_VERDICT: Final = (
-    "No verdict was written: the run still goes on, or was killed; splitbrain check judges it."
+    "No verdict: the run is still in progress or was killed. Use splitbrain check to get one."
 )
 
 
 class _MeasuredRun(msgspec.Struct, frozen=True):
-    """One of the two runs, its measurements, and its faults in times since its main phase began."""
+    """A run with its measurements and faults. Times are relative to the start of its main phase."""
 
     run: StoredRun
     measurements: Measurements
@@ -50,7 +50,7 @@ class _MeasuredRun(msgspec.Struct, frozen=True):
 
 
 def compare(first: StoredRun, second: StoredRun) -> Comparison:
-    """Everything in which the second run differs from the first."""
+    """Find all differences between two runs."""
     runs = [
         _MeasuredRun(
             stored_run, measure(stored_run.history, stored_run.events), _faults(stored_run)
@@ -86,10 +86,11 @@ def _effects(measured_run: _MeasuredRun) -> Effects:
 def _compared_run(measured_run: _MeasuredRun, step_ns: int) -> ComparedRun:
     run, measurements = measured_run.run, measured_run.measurements
     result, spec = run.result, run.spec
-    # Drop an incomplete last step: it would look like an outage.
+    # Drop an incomplete last step, which would look like an outage.
     steps = measurements.length_ns // step_ns
     latency = latency_curve(measurements.start_ns, measurements.latency_ns, step_ns, steps)
     curves = {**curves_of(measurements, step_ns, steps), "latency": latency}
+    text = None if result is None else verdict_text(result, run.history, spec, run.faults)
     return ComparedRun(
         run=str(run.path),
         workload=spec.workload,
@@ -97,9 +98,8 @@ def _compared_run(measured_run: _MeasuredRun, step_ns: int) -> ComparedRun:
         substrate=spec.substrate,
         seed=spec.seed,
         verdict=result.verdict if result is not None else None,
-        sentence=_NO_VERDICT
-        if result is None
-        else verdict_sentence(result, run.history, spec, run.faults),
+        sentence=_NO_VERDICT if text is None else text.sentence,
+        details=() if text is None else text.details,
         seconds=measurements.length_ns / 1e9,
         figures=figures_of(measurements),
         curves={
@@ -112,7 +112,7 @@ def _compared_run(measured_run: _MeasuredRun, step_ns: int) -> ComparedRun:
 
 
 def _faults(run: StoredRun) -> tuple[Application, ...]:
-    """The faults, with times since the beginning of the main phase."""
+    """Return the faults, with times relative to the start of the main phase."""
     begin_ns = phase_marks(run.history).get("main", 0)
 
     def since_main(time_ns: int | None) -> int | None:
@@ -134,13 +134,13 @@ def _faults(run: StoredRun) -> tuple[Application, ...]:
 
 _VALUE_MAX: Final = 200
 _COUNTED_NOUNS: Final = {"schedule": "fault", "operations": "operation", "left out": "fault"}
-"""Settings of which only the length is shown, with the noun that is counted."""
+"""List settings that are displayed as a count, and the noun for their elements."""
 _IMPLIED_SETTINGS: Final = frozenset({"format", "timestamps", "vocabulary"})
-"""Settings that follow from others."""
+"""Settings that are derived from other settings."""
 
 
 def setting_differences(first: StoredRun, second: StoredRun) -> tuple[SettingDifference, ...]:
-    """The differences: settings, options, then what the system reported about itself."""
+    """Return the differences in settings, options, and what the servers reported."""
     first_settings, second_settings = _settings(first), _settings(second)
     if first.server and second.server:
         first_settings["server"], second_settings["server"] = first.server, second.server
@@ -155,7 +155,7 @@ def setting_differences(first: StoredRun, second: StoredRun) -> tuple[SettingDif
 
 
 def _settings(run: StoredRun) -> dict[str, Any]:
-    """The settings, by the names that reports have for them."""
+    """Return the settings, keyed by their labels in the report."""
     settings = msgspec.structs.asdict(run.spec)
     options = settings.pop("options")
     return {
@@ -179,7 +179,7 @@ def _reported(run: StoredRun) -> Mapping[str, Any]:
 def _difference(name: str, first_value: Any, second_value: Any) -> SettingDifference:
     first, second = _value_text(name, first_value), _value_text(name, second_value)
     if first == second and second is not None:
-        second += " (others)"
+        second += " (not the same)"
     return SettingDifference(name=name, first=first, second=second)
 
 
@@ -200,7 +200,7 @@ _KEY_MAX: Final = 200
 
 
 def anomaly_differences(first: StoredRun, second: StoredRun) -> tuple[AnomalyDifference, ...]:
-    """Kinds of anomalies of which the runs have different numbers, or on different keys."""
+    """Return the anomaly kinds that differ between the runs in count or in affected keys."""
     kinds = [_by_kind(run) for run in (first, second)]
     differences = []
     for kind in dict.fromkeys([*kinds[0], *kinds[1]]):

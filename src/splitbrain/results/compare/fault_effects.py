@@ -1,12 +1,12 @@
-"""What clients saw under each fault of a run, and while there was none.
+"""Measures what clients observed during each fault of a run, and between faults.
 
-The main phase is divided into stretches, each with one value for every figure:
+The main phase is divided into stretches, each of which yields one value per figure:
 
     no fault      |  leader killed           | after |  no fault ...
-    at most 2 s   |  until it was healed     | 3 s   |
+    about 2 s     |  until it was healed     | 3 s   |
 
-Overlapping faults form one stretch, because nobody can tell which of them affected clients.  Faults
-without an effect are ignored.
+Overlapping faults form a single stretch, because their effects on clients cannot be separated.
+Faults that had no effect are ignored.
 """
 
 from __future__ import annotations
@@ -24,19 +24,23 @@ from splitbrain.results.measurements import Figure, Ints, Measurements
 from splitbrain.results.text import shorten
 
 QUIET: Final = "no fault"
-SEVERAL: Final = "several faults at once"
+SEVERAL: Final = "overlapping faults"
 FIGURES: Final[Mapping[str, Figure]] = {
     "outage-s": Figure(
-        "outage", "longest time without a success, until 3 s after the fault at most", "s"
+        "outage", "longest time without a successful operation, up to 3 s after the fault", "s"
     ),
-    "p99-ms": Figure("p99", "99th percentile of the latency of all operations, failed or not", "ms"),
+    "p99-ms": Figure(
+        "p99", "99th percentile latency of all operations, including failed ones", "ms"
+    ),
     "throughput": Figure("throughput", "successful operations per second", "/s", larger=True),
-    "after-p99-ms": Figure("p99 afterwards", "the same in the 3 s after the fault", "ms"),
-    "after-throughput": Figure(
-        "throughput afterwards", "the same in the 3 s after the fault", "/s", larger=True
+    "after-p99-ms": Figure(
+        "p99 afterwards", "99th percentile latency in the 3 s after the fault", "ms"
     ),
-}  # fmt: skip
-"""The figures that are measured under a fault."""
+    "after-throughput": Figure(
+        "throughput afterwards", "throughput in the 3 s after the fault", "/s", larger=True
+    ),
+}
+"""The figures that are measured for each fault."""
 _NAME_MAX: Final = 60
 _SECOND_NS: Final = 1_000_000_000
 _AFTER_NS: Final = 3 * _SECOND_NS
@@ -44,17 +48,15 @@ _PIECE_NS: Final = 2 * _SECOND_NS
 _SHORTEST_NS: Final = _SECOND_NS // 2
 """Shorter stretches are not measured."""
 _OPERATIONS_MIN: Final = 20
-"""A percentile needs at least so many operations."""
+"""The minimum number of operations needed to compute a percentile."""
 
 
 class Stretch(msgspec.Struct, frozen=True):
-    """A part of the main phase, in ns since it began.
+    """A part of the main phase. Times are in ns since the phase began.
 
     Attributes:
-        kind: the fault in force, or ``QUIET``.
-        begin_ns: its beginning.
-        end_ns: its end.
-        after_ns: the end of the time after the fault, which is measured separately.
+        kind: the kind of the active fault, or ``QUIET``.
+        after_ns: the end of the recovery period after the fault, which is measured separately.
     """
 
     kind: str
@@ -64,7 +66,7 @@ class Stretch(msgspec.Struct, frozen=True):
 
 
 def kind_of(band: Application, nodes: Sequence[str]) -> str:
-    """What a fault did, and to which nodes, as far as clients can feel the difference.
+    """Classify a fault by its action and targets, as far as these matter to clients.
 
     >>> kill = Application(fault="kill", targets=("n1",), parameters={"leader": "n1"})
     >>> kind_of(kill, ("n1", "n2", "n3")), kind_of(kill, ("n1",))
@@ -84,7 +86,7 @@ def kind_of(band: Application, nodes: Sequence[str]) -> str:
     cut = cut_links(band)
     if band.fault == "partition" and leader is not None and cut is not None:
         if reaches_no_majority(str(leader), cut, nodes):
-            return "leader cut off"
+            return "leader partitioned from the majority"
         return "partition, leader in the majority"
     return shorten(band.fault.replace("-", " "), _NAME_MAX)
 
@@ -92,7 +94,7 @@ def kind_of(band: Application, nodes: Sequence[str]) -> str:
 def stretches_of(
     bands: Iterable[Application], nodes: Sequence[str], length_ns: int
 ) -> Iterator[Stretch]:
-    """The main phase in stretches; times of ``bands`` count from its beginning."""
+    """Divide the main phase into stretches. The times of ``bands`` are relative to its start."""
     merged: list[Stretch] = []
     for band in sorted(bands, key=lambda band: band.start_ns):
         begin_ns, end_ns = max(0, band.start_ns), min(band.until_ns(length_ns), length_ns)
@@ -109,7 +111,7 @@ def stretches_of(
     for index, fault in enumerate(merged):
         yield from _quiet_stretches(quiet_since_ns, fault.begin_ns)
         next_ns = merged[index + 1].begin_ns if merged[index + 1 :] else length_ns
-        # Clients feel an instantaneous fault, such as a transfer of leadership, in the next second.
+        # An instantaneous fault, such as a leadership transfer, affects clients for about a second.
         end_ns = min(max(fault.end_ns, fault.begin_ns + _SECOND_NS), next_ns)
         quiet_since_ns = min(end_ns + _AFTER_NS, next_ns)
         yield Stretch(fault.kind, fault.begin_ns, end_ns, quiet_since_ns)

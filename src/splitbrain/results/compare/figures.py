@@ -1,20 +1,20 @@
-"""Which figures of two runs differ by more than chance, for each kind of fault.
+"""Tests which figures of two runs differ significantly, for each kind of fault.
 
-A single run only shows how much its own faults differ from each other.  Conditions that hold for a
-whole run are a sample of one: how busy the machine was, and in a simulation everything that follows
-from the seed, such as the delays of messages.  So a difference is clear only if
+A single run only reveals the variation between its own faults. Conditions that last for a whole run
+are a sample of one: the load on the machine and, in a simulation, everything that depends on the
+seed, such as message delays. A difference is therefore "clear" only if all of these hold:
 
-- chance alone would make even one figure differ so much in less than 1 of 20 comparisons;
-- it remains when each run is compared with its own figure without faults: on a slow machine all is
-  slow;
-- the runs are not simulated with two seeds.
+- It is significant at a family-wise error rate of 5%.
+- It remains after each run is normalized by its own fault-free baseline, because a slow machine
+  slows everything down.
+- The runs are not simulations with different seeds.
 
-Without faults, differences between real runs are never clear, because the machine may explain them,
-too.
+A difference between the fault-free periods of real runs is never clear, because the load on the
+machine could explain it.
 
-The more figures are tested, the lower the p-value of each must be (Bonferroni).  Figures with too few
-values to ever reach such a p-value do not count.  (R. E. Tarone, "A modified Bonferroni method for
-discrete data", Biometrics 46, 1990.)
+The more figures are tested, the lower each p-value must be (Bonferroni correction). Figures with
+too few values to ever reach that p-value are not counted (R. E. Tarone, "A modified Bonferroni
+method for discrete data", Biometrics 46, 1990).
 """
 
 from __future__ import annotations
@@ -31,27 +31,27 @@ from splitbrain.results.compare.record import ComparedRun, FaultKind, FigureDiff
 from splitbrain.results.experiment.record import ALIKE, spread
 
 Effects = Mapping[str, Sequence[Mapping[str, float]]]
-"""Kind of fault -> the figures of each fault."""
+"""Maps each kind of fault to the figures of its injections."""
 Pair = tuple[Sequence[float], Sequence[float]]
 """The values of both runs."""
 Confounder = Literal["one", "two machines", "two seeds"]
-"""What may explain a difference besides the settings: nothing (``one``) in simulations of one seed."""
+"""What could explain a difference besides the settings. ``one``: same seed, so nothing."""
 
 _SIGNIFICANCE: Final = 0.05
-"""The significance level: how often chance alone may make any figure clear."""
+"""The family-wise error rate: the probability that chance alone makes any figure clear."""
 _PERHAPS_FACTOR: Final = 2.0
-"""If all values differ by this factor, the difference is reported although chance may explain it."""
+"""If all values differ by this factor, the difference is reported even if not significant."""
 _RELATIVE_FACTOR: Final = 1.25
-"""Figures relative to the baseline must differ by this factor, because the baseline is inexact."""
+"""Normalized figures must differ by this factor, because the baseline is itself noisy."""
 _OUTAGE_DIFFERENCE_MIN_S: Final = 0.1
 """A smaller difference between outages is irrelevant."""
 
 _VALUES_MAX: Final = 30
-"""Of each run at most so many values are tested, evenly chosen: the effort grows with their cube."""
+"""At most this many evenly spaced values of each run are tested, because the cost is cubic."""
 
 
 def confounder_of(first: ComparedRun, second: ComparedRun) -> Confounder:
-    """What may explain differences between two runs, besides their settings."""
+    """Return what could explain differences between two runs, besides their settings."""
     if not first.substrate == second.substrate == "sim":
         return "two machines"
     return "one" if first.seed == second.seed else "two seeds"
@@ -60,7 +60,7 @@ def confounder_of(first: ComparedRun, second: ComparedRun) -> Confounder:
 def fault_kinds(
     first: Effects, second: Effects, confounder: Confounder
 ) -> tuple[FaultKind, ...]:
-    """The figures of both runs: without faults, then under each kind of fault."""
+    """Compare the figures of two runs, first without faults and then for each kind of fault."""
     runs = (first, second)
     kinds = sorted({*first, *second}, key=lambda kind: (kind != QUIET, kind))
     thresholds = dict.fromkeys(kinds, 0.0)  # no p-value is below it
@@ -101,7 +101,7 @@ def _threshold(kinds: Sequence[str], runs: Sequence[Effects]) -> float:
 def _difference(
     kind: str, name: str, runs: Sequence[Effects], threshold: float
 ) -> FigureDifference:
-    """That figure in both runs; the difference is clear if its p-value is at most ``threshold``."""
+    """Compare one figure. The difference is clear if its p-value is at most ``threshold``."""
     first_values, second_values = (_values(run, kind, name) for run in runs)
     if not first_values or not second_values:
         sides = (spread(values) if values else None for values in (first_values, second_values))
@@ -111,7 +111,8 @@ def _difference(
     is_relevant = kind != SEVERAL and _is_relevant(
         name, median(first_values), median(second_values), runs
     )
-    if kind != QUIET and name != "outage-s":  # an election takes as long on any machine
+    # Election time does not depend on the machine's speed
+    if kind != QUIET and name != "outage-s":
         pairs.append(_relative_to_baseline(name, runs, first_values, second_values))
         low, high = sorted(map(median, pairs[-1]))
         is_relevant = is_relevant and high > _RELATIVE_FACTOR * low
@@ -125,7 +126,7 @@ def _difference(
 
 
 def _certainty(pairs: Sequence[Pair], threshold: float) -> Literal["clearly", "perhaps", "no"]:
-    """How certain the difference is, both as measured and relative to the baseline."""
+    """Rate the certainty of a difference, using both the raw and the normalized values."""
     if len({median(first) < median(second) for first, second in pairs}) > 1:
         return "no"
     if all(p_value(*pair) <= threshold for pair in pairs):
@@ -145,7 +146,7 @@ def _is_relevant(
     least_difference = ALIKE * max(first_median, second_median)
     if name == "outage-s":
         least_difference = max(least_difference, _OUTAGE_DIFFERENCE_MIN_S)
-    if FIGURES[name].larger:  # no relative difference matters if both are near 0
+    if FIGURES[name].larger:  # ignore differences between values that are both near 0
         baseline = [value for run in runs for value in _values(run, QUIET, "throughput")]
         least_difference = max(least_difference, ALIKE * max(baseline, default=0.0))
     return abs(first_median - second_median) > least_difference
@@ -157,7 +158,7 @@ def _relative_to_baseline(
     first_values: Sequence[float],
     second_values: Sequence[float],
 ) -> Pair:
-    """The values relative to each run's median without faults; unchanged if that is unknown."""
+    """Divide the values by each run's fault-free median, or return them as is if it is unknown."""
     baselines = [_values(run, QUIET, name.removeprefix("after-")) for run in runs]
     if not all(values and median(values) for values in baselines):
         return first_values, second_values
@@ -172,13 +173,13 @@ def _values(run: Effects, kind: str, name: str) -> list[float]:
 
 
 def p_value(first: Sequence[float], second: Sequence[float]) -> float:
-    """The two-sided p-value: how often a random split of all values differs at least as much.
+    """Return the two-sided p-value of the Wilcoxon rank-sum test.
 
-    Operations under one fault wait for the same election, so they are not independent.  Each value
-    therefore stands for a whole fault, or a whole stretch without one.  This is the rank-sum test
-    (Frank Wilcoxon, "Individual comparisons by ranking methods", Biometrics Bulletin 1, 1945), in
-    which an outlier counts no more than any other value.  It is exact here, even with equal values.  A
-    few values can never be significant:
+    Operations during one fault wait for the same election, so they are not independent. Each value
+    therefore represents a whole fault, or a whole fault-free stretch. In the rank-sum test (Frank
+    Wilcoxon, "Individual comparisons by ranking methods", Biometrics Bulletin 1, 1945), an outlier
+    has no more weight than any other value. This implementation is exact, even with ties. Very
+    small samples can never be significant:
 
     >>> p_value([1.2, 1.1, 1.3], [0.4, 0.5, 0.3])
     0.1
@@ -190,14 +191,14 @@ def p_value(first: Sequence[float], second: Sequence[float]) -> float:
     first, second = _thin_out(first), _thin_out(second)
     if not first or not second:
         return 1.0
-    # Twice the mean rank, so that the ranks of equal values are integers, too.
+    # Use twice the mean rank, so that tied ranks are also integers.
     ordered = np.sort([*first, *second])
     bounds = [np.searchsorted(ordered, ordered, side=side) for side in ("left", "right")]
     ranks = (bounds[0] + bounds[1] + 1).tolist()
     rank_sum = int(
         (np.searchsorted(ordered, first) + np.searchsorted(ordered, first, "right") + 1).sum()
     )
-    # ways[n, s]: in how many ways n of the values can be chosen so that their ranks add up to s.
+    # ways[n, s] is the number of ways to choose n values whose ranks sum to s.
     ways = np.zeros((len(first) + 1, sum(ranks) + 1))
     ways[0, 0] = 1
     for rank in ranks:

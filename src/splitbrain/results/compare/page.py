@@ -1,8 +1,8 @@
-"""A comparison on one offline page: a summary, both runs on one time axis, and all figures.
+"""Renders a comparison as a self-contained page: a summary, charts of both runs, and figures.
 
-The page shares the report's style, charts, escaping, and content security policy, which allows no
-requests.  Behind the curves, the faults of the first run fill the upper half, those of the second run
-the lower half.
+The page uses the report's style, charts and escaping, and its content security policy, which blocks
+all requests. The upper half of each chart is shaded for the faults of the first run, and the lower
+half for those of the second.
 """
 
 from __future__ import annotations
@@ -30,9 +30,9 @@ _NAMES: Final = ("first", "second")
 
 
 def comparison_page(comparison: Comparison, *, links: Sequence[str] = ()) -> str:
-    """The page as text; the same comparison gives the same page, byte for byte.
+    """Render the page. The output is deterministic, byte for byte.
 
-    ``links``: addresses of both runs, if the web application shows the comparison.
+    ``links`` holds the URLs of both runs when the page is shown by ``splitbrain serve``.
     """
     script, style = resource("curves.js"), "".join(resource(*name) for name in _STYLES)
     runs = dict(zip(_NAMES, (comparison.first, comparison.second), strict=True))
@@ -80,7 +80,7 @@ def comparison_page(comparison: Comparison, *, links: Sequence[str] = ()) -> str
 
 
 class Cell(msgspec.Struct, frozen=True):
-    """A figure of one run: its median, its range, and whether it clearly differs."""
+    """A table cell: the median and range of a figure in one run, and whether it clearly differs."""
 
     median: str = "\u2013"
     between: str = ""
@@ -123,7 +123,7 @@ def _charts(runs: Mapping[str, ComparedRun], step_ns: int) -> CurveCharts:
 
 
 def _fault_shades(run: ComparedRun, top: float) -> list[str]:
-    """The faults of a run, drawn behind its half of a chart."""
+    """Draw the faults of a run behind its half of a chart."""
     end_ns = round(run.seconds * 1e9)
     return [
         f'<rect class="outage" fill-opacity="0.2" x="{number(ms(band.start_ns))}" '

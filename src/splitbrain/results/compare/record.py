@@ -1,4 +1,4 @@
-"""Two runs side by side: pure data, from which text, JSON and page are written."""
+"""The data of a comparison, from which the text, the JSON and the page are generated."""
 
 from __future__ import annotations
 
@@ -13,23 +13,24 @@ from splitbrain.results.experiment.record import Spread
 
 
 class ComparedRun(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """One of the two runs.  Its times count from the beginning of its main phase.
+    """One of the two runs. Times are relative to the start of its main phase.
 
     Attributes:
-        run: its directory.
-        workload: its name.
-        system: its name.
-        substrate: where its nodes were.
-        seed: its seed.
-        verdict: null if none was written.
-        sentence: the verdict in a sentence, or why there is none.
-        seconds: length of the main phase.
-        figures: of the whole main phase, by the names that experiments have for them.
-        curves: step by step, null where there is none: successes per second (`throughput`), the 99th
-            percentile of the latency of all operations in ms, by start time (`latency`), and, where
-            clients counted them, requests per second (`load`).
-        faults: its faults, by beginning.
-        notes: what was left out while the run was read.
+        run: the run directory.
+        workload: the name of the workload.
+        system: the name of the system.
+        substrate: the substrate on which the nodes ran.
+        seed: the seed of the run.
+        verdict: the verdict; null if none was written.
+        sentence: the first line of the verdict, or the reason why there is no verdict.
+        details: the remaining lines of the verdict: the evidence and the totals.
+        seconds: the length of the main phase.
+        figures: the figures of the whole main phase, named as in experiments.
+        curves: one value per step, or null for a step without data. `throughput` is successful
+            operations per second. `latency` is the 99th percentile latency in ms of all operations,
+            by invocation time. `load` is requests per second, if the clients counted them.
+        faults: the faults, ordered by start time.
+        notes: messages about data that was skipped while reading the run.
     """
 
     run: str
@@ -39,6 +40,7 @@ class ComparedRun(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
     seed: int = 0
     verdict: Verdict | None = None
     sentence: str = ""
+    details: tuple[str, ...] = ()
     seconds: float = 0.0
     figures: Mapping[str, float] = {}
     curves: Mapping[str, tuple[float | None, ...]] = {}
@@ -47,12 +49,12 @@ class ComparedRun(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
 
 
 class SettingDifference(msgspec.Struct, frozen=True, kw_only=True):
-    """A setting, an option or a version that differs.
+    """A setting, option or version that differs between the runs.
 
     Attributes:
-        name: as reports call it.
-        first: of the first run, as text; null: the default, or not known.
-        second: of the second run, likewise.
+        name: its label in reports.
+        first: its value in the first run, as text; null if it is the default or unknown.
+        second: its value in the second run, as text; null if it is the default or unknown.
     """
 
     name: str
@@ -61,15 +63,15 @@ class SettingDifference(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class AnomalyDifference(msgspec.Struct, frozen=True, kw_only=True):
-    """A kind of anomaly of which the two runs do not have the same.
+    """A kind of anomaly that differs between the runs.
 
     Attributes:
-        kind: such as `stale-read`.
-        first: how many the first run has.
-        second: how many the second run has.
-        only_first: keys that are concerned in the first run alone.
-        only_second: keys that are concerned in the second run alone.
-        example: what the first of these anomalies is, in words.
+        kind: the kind, such as `stale-read`.
+        first: the number of these anomalies in the first run.
+        second: the number of these anomalies in the second run.
+        only_first: the keys that are affected only in the first run.
+        only_second: the keys that are affected only in the second run.
+        example: a description of the first of these anomalies.
     """
 
     kind: str
@@ -81,17 +83,16 @@ class AnomalyDifference(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class FigureDifference(msgspec.Struct, frozen=True, kw_only=True):
-    """A figure under one kind of fault, over all faults of that kind.
+    """One figure, summarized over all faults of one kind.
 
     Attributes:
-        figure: `outage-s`, `p99-ms`, `throughput`; `after-p99-ms` and `after-throughput` in the seconds
-            after the fault.
-        first: in the first run; null if nothing was measured.
-        second: in the second run; null if nothing was measured.
-        chance: how probable values that lie so far apart are if only chance makes a difference; null
-            where a run has none.
-        differs: `clearly`: more than chance explains; `perhaps`: all values of one run are more than
-            twice those of the other, but are too few to exclude chance; else `no`.
+        figure: `outage-s`, `p99-ms` or `throughput` during the fault, or `after-p99-ms` or
+            `after-throughput` for the seconds after it.
+        first: the values in the first run; null if nothing was measured.
+        second: the values in the second run; null if nothing was measured.
+        chance: the p-value of the difference; null if a run has no values.
+        differs: `clearly` if the difference is statistically significant. `perhaps` if it is not,
+            but all values of one run are more than twice those of the other. Otherwise `no`.
     """
 
     figure: str
@@ -102,13 +103,13 @@ class FigureDifference(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class FaultKind(msgspec.Struct, frozen=True, kw_only=True):
-    """What clients saw under one kind of fault, or without faults.
+    """What clients observed during one kind of fault, or without faults.
 
     Attributes:
-        kind: such as `leader killed`; `no fault`.
-        first: how many faults of that kind the first run had; without faults: how many stretches.
-        second: the same of the second run.
-        figures: what was measured.
+        kind: the kind of fault, such as `leader killed`, or `no fault`.
+        first: the number of such faults (or fault-free stretches) in the first run.
+        second: the number of such faults (or fault-free stretches) in the second run.
+        figures: the measured figures.
     """
 
     kind: str
@@ -118,16 +119,16 @@ class FaultKind(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Comparison(msgspec.Struct, frozen=True, kw_only=True):
-    """Two runs, and in what they differ.
+    """Two runs and their differences.
 
     Attributes:
-        summary: what matters, the most important first.
-        first: the run that was named first.
-        second: the run that was named second.
-        settings: settings and versions that differ.
-        anomalies: kinds of anomalies that differ, the most telling first.
-        faults: without faults, then under each kind of fault.
-        step_s: length of a step of the curves.
+        summary: the main differences as sentences, most important first.
+        first: the run that was given first.
+        second: the run that was given second.
+        settings: the settings and versions that differ.
+        anomalies: the kinds of anomalies that differ, most informative first.
+        faults: the figures without faults, followed by those for each kind of fault.
+        step_s: the length of one step of the curves, in seconds.
     """
 
     summary: tuple[str, ...]

@@ -1,8 +1,8 @@
-"""A comparison as text: a summary in sentences, and tables for the terminal.
+"""Formats a comparison as summary sentences, and as tables for the terminal.
 
-The summary has the verdicts first, then the figures that differ by more than chance, the largest
-difference first.  A run often has too few faults of a kind to exclude chance.  If all values of one run
-are far from those of the other, the difference is still reported, with the remark that it may be
+The summary gives the verdicts, and then the figures that differ significantly, largest difference
+first. A run often has too few faults of one kind to rule out chance. If all values of one run are
+far from those of the other, the difference is still reported, with a note that it may be due to
 chance.
 """
 
@@ -19,23 +19,23 @@ from splitbrain.results.experiment.outcome_text import number_text
 from splitbrain.results.text import and_list, count, kind_text, plural, shorten, span, visible
 
 RULE: Final = (
-    "Differences are called clear if chance alone would bring even one in less than 1 of 20 "
-    "comparisons. The machine may also have been busier during one of the runs: an experiment repeats "
-    "both with several seeds."
+    "A difference is clear if it is statistically significant (p < 0.05, corrected for "
+    "multiple comparisons). The machine may still have been busier during one run. To rule "
+    "that out, use splitbrain experiment, which repeats both runs with several seeds."
 )
-"""An explanation of *clear*, for the end of a text."""
+"""A footnote that explains what a "clear" difference is."""
 _KINDS_MAX: Final = 4
 _PERHAPS_MAX: Final = 2
-"""How many kinds of faults are mentioned; the tables have all."""
+"""How many kinds of faults the summary mentions. The tables list all of them."""
 _MAIN_FIGURES: Final = ("outage-s", "p99-ms", "throughput")
 _WORK_SETTINGS: Final = ("workload", "rate (Hz)", "concurrency", "substrate", "topology")
-"""If one of these settings differs, the clients' work does, too, and figures are hard to compare."""
+"""Settings that change the load, which makes the figures of two runs hard to compare."""
 
 
 def summary_of(comparison: Comparison, *, same_run: bool = False) -> tuple[str, ...]:
-    """The sentences, the most important first."""
+    """Return the sentences of the summary, most important first."""
     if same_run:
-        return ("Both are the same run.",)
+        return ("Both paths refer to the same run.",)
     return (
         _verdicts(comparison),
         *_anomalies(comparison),
@@ -49,7 +49,7 @@ def _verdicts(comparison: Comparison) -> str:
     if first == second:
         return f"Both runs are {first}." if first else "Neither run has a verdict."
     phrases = [f"is {verdict}" if verdict else "has no verdict" for verdict in (second, first)]
-    return f"The second run {phrases[0]}, the first {phrases[1]}."
+    return f"The first run {phrases[1]}, and the second {phrases[0]}."
 
 
 def _anomalies(comparison: Comparison) -> Iterable[str]:
@@ -64,16 +64,22 @@ def _anomalies(comparison: Comparison) -> Iterable[str]:
 
 
 def _work(comparison: Comparison) -> Iterable[str]:
-    """Differences that make figures hard to compare."""
+    """Warn about differences that make the figures hard to compare."""
     differences = [setting for setting in comparison.settings if setting.name in _WORK_SETTINGS]
     if differences:
         differences_text = and_list([
-            f"{setting.name} {setting.first or 'by default'} and {setting.second or 'by default'}"
+            f"{setting.name} ({setting.first or 'default'} vs. {setting.second or 'default'})"
             for setting in differences
         ])  # fmt: skip
-        yield f"Rates and latencies are not of the same work: {differences_text}."
+        yield (
+            "Rates and latencies are not directly comparable, because the runs differ in "
+            f"{differences_text}."
+        )
     if confounder_of(comparison.first, comparison.second) == "two seeds":
-        yield "The seeds differ, and with them the simulated network: compare runs of one seed."
+        yield (
+            "The runs use different seeds, so their simulated networks differ. Use the same "
+            "seed to compare performance."
+        )
 
 
 def _figures(comparison: Comparison) -> Iterable[str]:
@@ -85,12 +91,12 @@ def _figures(comparison: Comparison) -> Iterable[str]:
         for kind in comparison.faults
         for difference in kind.figures
     ):
-        yield "No rate, latency or outage differs clearly."
+        yield "There is no clear difference in throughput, latency or outages."
     yield from _sentences(comparison, "perhaps")[:_PERHAPS_MAX]
 
 
 def _sentences(comparison: Comparison, differs: str) -> list[str]:
-    """A sentence for each kind of fault with figures that differ so, the largest difference first."""
+    """Return a sentence for each kind of fault with such differences, largest first."""
     sentences = []
     for kind in comparison.faults:
         figures = [difference for difference in kind.figures if difference.differs == differs]
@@ -111,23 +117,23 @@ def _sentence(
     ])  # fmt: skip
     notes = [_other_cause(comparison, kind)] if differs == "perhaps" else []
     if kind.kind == QUIET:
-        sentence = f"Without faults {changes}"
+        sentence = f"Without faults, {changes}"
     else:
         sentence = f"{kind.kind[:1].upper()}{kind.kind[1:]}: {changes}"
-        equal_count_text = f"{plural(kind.first, 'fault')} each"
-        counts_text = f"{kind.first} and {plural(kind.second, 'fault')}"
+        equal_count_text = f"{plural(kind.first, 'fault')} in each run"
+        counts_text = f"{kind.first} vs. {plural(kind.second, 'fault')}"
         notes.insert(0, equal_count_text if kind.first == kind.second else counts_text)
     return f"{sentence} ({'; '.join(notes)})." if notes else f"{sentence}."
 
 
 def _other_cause(comparison: Comparison, kind: FaultKind) -> str:
-    """What may have caused a difference instead of the settings."""
+    """Name what could have caused a difference, other than the settings."""
     confounder = confounder_of(comparison.first, comparison.second)
     if confounder == "two seeds":
-        return "may come from the seed"
+        return "possibly due to the seed"
     if confounder == "two machines" and kind.kind == QUIET:
-        return "may come from the machine"
-    return "may be chance"
+        return "possibly due to machine load"
+    return "possibly due to chance"
 
 
 def _change(difference: FigureDifference) -> str:
@@ -141,7 +147,7 @@ def _change(difference: FigureDifference) -> str:
 
 
 def _factor(difference: FigureDifference) -> float:
-    """By how much the medians differ, the larger over the smaller."""
+    """Return the ratio of the larger median to the smaller one."""
     if difference.first is None or difference.second is None:
         return 0.0
     low, high = sorted((difference.first.median, difference.second.median))
@@ -149,7 +155,7 @@ def _factor(difference: FigureDifference) -> float:
 
 
 def amount_text(figure: str, value: float) -> str:
-    """A value with its unit.
+    """Format a value with its unit.
 
     >>> amount_text("p99-ms", 1234.5), amount_text("outage-s", 0.4), amount_text("throughput", 98.76)
     ('1.23 s', '400 ms', '98.8/s')
@@ -168,20 +174,21 @@ _NAMES: Final = ("first", "second")
 _CELL_MAX: Final = 60
 _KEYS_MAX: Final = 8
 _COLUMNS: Final = ("outage-s", "p99-ms", "throughput")
-"""The figures that fit into a terminal; the page has the others, and the range of values."""
+"""The figures that fit in a terminal. The page also shows the others, and their ranges."""
 
 
 def lines_of(comparison: Comparison) -> list[str]:
     """The lines above the tables."""
     lines = [*comparison.summary, ""]
     for name, run in zip(_NAMES, (comparison.first, comparison.second), strict=True):
-        lines += [f"{name:6}  {run.run}", f"        {run.sentence}"]
+        lines.append(f"{name:6}  {run.run}")
+        lines += [f"        {line}" for line in (run.sentence, *run.details)]
         lines += [f"        note: {note}" for note in run.notes]
     return [visible(line) for line in lines]
 
 
 def tables_of(comparison: Comparison) -> list[list[Row]]:
-    """Settings, anomalies and figures; empty tables are left out."""
+    """Return the tables of settings, anomalies and figures, omitting empty ones."""
     tables = [
         [("setting", *_NAMES), *_setting_rows(comparison)],
         [("anomalies", *_NAMES), *anomaly_rows(comparison)],
@@ -194,7 +201,7 @@ def tables_of(comparison: Comparison) -> list[list[Row]]:
 
 
 def unshared_fault_lines(comparison: Comparison) -> list[str]:
-    """For each run a line with the faults that only this run had."""
+    """Return a line for each run that lists the faults that the other run did not have."""
     lines = []
     for index, name in enumerate(_NAMES):
         unshared = [
@@ -218,7 +225,7 @@ def _setting_rows(comparison: Comparison) -> list[Row]:
 
 
 def anomaly_rows(comparison: Comparison) -> list[Row]:
-    """A row for each kind of anomalies that differs."""
+    """Return a row for each kind of anomaly that differs."""
     return [
         (
             visible(kind_text(anomaly.kind)),
@@ -230,7 +237,7 @@ def anomaly_rows(comparison: Comparison) -> list[Row]:
 
 
 def _anomaly_cell(number: int, keys: Sequence[str]) -> str:
-    """The number of anomalies, and the keys that only this run has."""
+    """Format the number of anomalies, and the keys that are affected only in this run."""
     more_keys = ["others"] if keys[_KEYS_MAX:] else []
     keys_text = and_list([*(shorten(key, _CELL_MAX) for key in keys[:_KEYS_MAX]), *more_keys])
     noun = "key" if len(keys) == 1 else "keys"

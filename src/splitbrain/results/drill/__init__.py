@@ -1,1 +1,1 @@
-"""The outputs of a drill for people and for CI: the index page, junit.xml, the step summary."""
+"""The outputs of a drill: the index page, junit.xml and the Markdown summary."""

@@ -1,19 +1,19 @@
-"""The status of each run of a drill, and its symbols and texts, the same for every output.
+"""The status of each run in a drill, with the symbols and messages that all outputs share.
 
-A record has the verdict of each run and the status of its scenario.  Every output shows a status for
-each run, and none may contradict the scenario's:
+A record holds the verdict of each run and the status of each scenario. The outputs also show a
+status for each run, which must be consistent with the status of its scenario:
 
-- a run is ``passed`` if it gave the expected verdict, reached every figure, and was not cut short;
-- a run is never ``failed`` unless its scenario is: a scenario may expect that only some seeds find a
-  bug, and then a seed that misses it is no failure;
-- a scenario whose status is worse than that of each of its runs has a case of its own that says so.
+- A run has ``passed`` if it had the expected verdict, met all limits and was not interrupted.
+- A run has ``failed`` only if its scenario has. If a scenario requires only some seeds to find a
+  bug, a seed that misses the bug is not a failure.
+- If a scenario's status is worse than that of all its runs, an extra case reports this.
 
-    >>> run = RunRecord(seed=7, verdict="valid", exit_code=0, sentence="VALID: no anomaly was found")
-    >>> scenario = ScenarioRecord(name="stale", expect="invalid", status="failed", runs=(run,))
-    >>> [(case.name, case.status) for case in cases_of(scenario)]
-    [('seed 7', 'failed')]
-    >>> symbol("failed"), figure_text("recovery_s", 3.2), figure_text("availability", 0.985)
-    ('✕', '3.2 s', '98.5 %')
+>>> run = RunRecord(seed=7, verdict="valid", exit_code=0, sentence="VALID: no anomaly was found")
+>>> scenario = ScenarioRecord(name="stale", expect="invalid", status="failed", runs=(run,))
+>>> [(case.name, case.status) for case in cases_of(scenario)]
+[('seed 7', 'failed')]
+>>> symbol("failed"), figure_text("recovery_s", 3.2), figure_text("availability", 0.985)
+('✕', '3.2 s', '98.5 %')
 """
 
 from __future__ import annotations
@@ -38,23 +38,23 @@ from splitbrain.results.text import and_list, count, plural, span
 _SYMBOLS: Mapping[Status, str] = dict(zip(STATUSES, "✕!?▶…⊘✓", strict=True))
 FIGURES: Mapping[str, str] = {
     "lost": "acknowledged operations lost",
-    "recovery_s": "longest time from a heal to the next success",
-    "outage_s": "longest time without a success",
-    "availability": "share of the seconds with a success",
+    "recovery_s": "longest time from a heal to the next successful operation",
+    "outage_s": "longest time without a successful operation",
+    "availability": "fraction of seconds with a successful operation",
 }
-"""Figures of a run, in the order in which they are shown, and their meanings."""
+"""The figures of a run and their descriptions, in display order."""
 ANOTHER_SHARD = "another shard"
-"""The reason why a scenario was left out that another shard of the drill runs."""
+"""The skip reason of a scenario that belongs to another shard."""
 
 
 class Case(msgspec.Struct, frozen=True, kw_only=True):
-    """One run, or a remark on a scenario that belongs to none of its runs.
+    """A test case: one run, or a result of the scenario as a whole.
 
     Attributes:
-        name: unique in its scenario.
-        message: the result, in a sentence.
-        kind: an identifier of what went wrong: a kind of anomaly, a reason, a class of error.
-        run: None for a case that is not a run.
+        name: unique within its scenario.
+        message: the result, in one line.
+        kind: identifies what went wrong: an anomaly kind, a reason or an error class.
+        run: the run, or None for a case about the whole scenario.
     """
 
     name: str
@@ -63,13 +63,18 @@ class Case(msgspec.Struct, frozen=True, kw_only=True):
     kind: str = ""
     run: RunRecord | None = None
 
+    @property
+    def details(self) -> tuple[str, ...]:
+        """The evidence and totals of the run's verdict, which follow ``message``."""
+        return self.run.details if self.run is not None else ()
+
 
 def is_in_shard(scenario: ScenarioRecord) -> bool:
     return scenario.status != "skipped" or scenario.why != ANOTHER_SHARD
 
 
 def run_status(run: RunRecord, scenario: ScenarioRecord) -> Status:
-    """The status of a run; see the module."""
+    """Return the status of a run, by the rules in the module docstring."""
     status = _status_by_verdict(run, scenario)
     is_decided = scenario.status not in ("running", "pending")
     is_tolerated = status == "failed" and scenario.status != "failed"
@@ -92,17 +97,19 @@ def cases_of(scenario: ScenarioRecord) -> tuple[Case, ...]:
     cases = []
     seed_runs: Counter[int] = Counter()
     for run in scenario.runs:
-        # A seed that ran twice is numbered, because CI servers drop duplicate names.
+        # Number repeated seeds, because CI servers drop test cases with duplicate names.
         seed_runs[run.seed] += 1
         repetition = f" ({seed_runs[run.seed]})" if seed_runs[run.seed] > 1 else ""
         cases.append(_case(run, scenario, f"seed {run.seed}{repetition}"))
     statuses = {case.status for case in cases}
     if scenario.status in ("pending", "running"):
         cases.append(
-            _extra_case(scenario, "skipped", f"{scenario.status}: the drill is not finished")
+            _extra_case(scenario, "skipped", f"{scenario.status}: the drill has not finished")
         )
     elif scenario.status == "skipped" or scenario.why:
-        cases.append(_extra_case(scenario, "skipped", scenario.why or "it was not run"))
+        cases.append(
+            _extra_case(scenario, "skipped", scenario.why or "the scenario was not run")
+        )
     if scenario.status in ("failed", "error", "unknown") and scenario.status not in statuses:
         cases.append(_extra_case(scenario, scenario.status, _scenario_message(scenario)))
     return tuple(cases)
@@ -119,7 +126,7 @@ def _case(run: RunRecord, scenario: ScenarioRecord, name: str) -> Case:
 
 def _kind(run: RunRecord, status: Status, scenario: ScenarioRecord) -> str:
     if status == "passed":
-        return "" if run.verdict == scenario.expect else "some seeds may miss it"
+        return "" if run.verdict == scenario.expect else "not every seed has to find the bug"
     if status in ("error", "unknown"):
         return run.reason or run.verdict
     if run.verdict == scenario.expect and run.missed:
@@ -128,19 +135,21 @@ def _kind(run: RunRecord, status: Status, scenario: ScenarioRecord) -> str:
 
 
 def _extra_case(scenario: ScenarioRecord, status: Status, message: str) -> Case:
-    name = "seeds left out" if status == "skipped" else "the whole scenario"
+    name = "skipped seeds" if status == "skipped" else "whole scenario"
     return Case(name=name, status=status, message=message, kind=scenario.status)
 
 
 def _scenario_message(scenario: ScenarioRecord) -> str:
-    """Why a scenario's status is worse than that of its runs, as far as the record shows it."""
+    """Explain why a scenario's status is worse than that of its runs."""
     kinds = sorted({kind for run in scenario.runs for kind in run.kinds})
     anomalies = f"; found: {and_list(kinds)}" if kinds else ""
-    return f"not as expected ({scenario.expect}) over all its seeds{anomalies}"
+    return (
+        f"taken together, the seeds did not meet the expectation ({scenario.expect}){anomalies}"
+    )
 
 
 def report_of(record: DrillRecord, run: RunRecord) -> str:
-    """The path of a run's report, relative to the drill's directory; empty if it has none."""
+    """Return the path of a run's report relative to the drill directory, or an empty string."""
     if not run.directory or run.verdict == "error":
         return ""
     start, path = record.directory, run.directory
@@ -153,16 +162,16 @@ def report_of(record: DrillRecord, run: RunRecord) -> str:
     return f"{relative_path}/report.html"
 
 
-# --- in words -----------------------------------------------------------------------------------
+# --- text -----------------------------------------------------------------------------------------
 
 
 def symbol(status: Status) -> str:
-    """A different character for each status, so that none is shown by colour alone."""
+    """Return the symbol of a status, so that statuses do not differ by color alone."""
     return _SYMBOLS[status]
 
 
 def outcome(record: DrillRecord) -> Status:
-    """The status of the drill: that of its worst scenario; ``running`` while it goes on."""
+    """Return the worst status of any scenario, or ``running`` if all is well so far."""
     statuses = {scenario.status for scenario in record.scenarios if is_in_shard(scenario)}
     worst = next((s for s in ("failed", "error", "unknown") if s in statuses), None)
     if worst is None and not record.finished:
@@ -171,30 +180,30 @@ def outcome(record: DrillRecord) -> Status:
 
 
 _HEADLINES: Mapping[Status, str] = {
-    "failed": "did not come out as expected{so_far}.",
+    "failed": "failed{so_far}.",
     "error": "could not be run{so_far}.",
-    "unknown": "could not be decided{so_far}.",
-    "skipped": "were left out; the others came out as expected.",
+    "unknown": "had no definite verdict{so_far}.",
+    "skipped": "skipped; the rest passed.",
 }
 
 
 def headline(record: DrillRecord) -> str:
-    """The result of the drill, in a sentence."""
+    """Summarize the result of a drill in one sentence."""
     counts = Counter(scenario.status for scenario in record.scenarios if is_in_shard(scenario))
     total = plural(counts.total(), "scenario")
     worst = outcome(record)
     if not counts:
-        return "It has no scenarios."
+        return "The drill has no scenarios."
     if worst == "passed":
-        return f"{total} came out as expected."
+        return f"{total} passed."
     if worst == "running":
-        return f"{count(counts['passed'])} of {total} came out as expected so far."
+        return f"{count(counts['passed'])} of {total} passed so far."
     ending = _HEADLINES[worst].format(so_far="" if record.finished else " so far")
     return f"{count(counts[worst])} of {total} {ending}"
 
 
 def counts_line(record: DrillRecord) -> str:
-    """How many scenarios have which status, worst first, and how many runs there were."""
+    """Format the number of scenarios with each status, the number of runs and the total time."""
     scenarios = [scenario for scenario in record.scenarios if is_in_shard(scenario)]
     counts = Counter(scenario.status for scenario in scenarios)
     parts = [f"{symbol(s)} {count(counts[s])} {s}" for s in STATUSES if counts[s]]
@@ -219,9 +228,9 @@ def worst_figure(scenario: ScenarioRecord, name: str) -> float | None:
 
 
 def faults_text(nemesis: Iterable[str]) -> str:
-    return " + ".join(nemesis) or "no fault"
+    return " + ".join(nemesis) or "no faults"
 
 
 def long_time(seconds: float) -> str:
-    """A duration in wall time."""
+    """Format a wall-clock duration."""
     return span(seconds * 1e9) if math.isfinite(seconds) and seconds > 0 else "0 s"

@@ -1,11 +1,12 @@
-"""``index.html``: a drill on one offline page that is readable without JavaScript.
+"""``index.html``: a self-contained page for a drill, which is readable without JavaScript.
 
-The page begins with the overall result and the matrix of workloads and faults.  Then follows every
-scenario, worst first, with its figures, its seeds, each run's sentence, a link to its report and the
-command that repeats it; then earlier drills of the same name.  The script only adds search, sorting,
-filters and copying.
+The page starts with the overall result and the matrix of workloads and faults. It then lists the
+scenarios, worst first, with their figures and, for each run, the verdict, a link to the report and
+the command that repeats it. Earlier drills of the same name come last. The script only adds search,
+sorting, filters and copy buttons.
 
-The page shares the report's style, escaping, and content security policy, which allows no requests.
+The page uses the report's style and escaping, and its content security policy, which blocks all
+requests.
 """
 
 from __future__ import annotations
@@ -21,30 +22,30 @@ from splitbrain.results.drill.record import STATUSES, DrillRecord, ScenarioRecor
 from splitbrain.results.report.template import page_assets, resource, templates_of, tone_of
 
 RUNS_MAX = 50
-"""How many runs of a scenario the page shows, those that are not as expected first."""
+"""The maximum number of runs shown per scenario. Unexpected results are shown first."""
 
 _HERE = "splitbrain.results.drill"
 _FIGURE_LABELS = {
     "lost": "lost",
     "recovery_s": "recovery",
     "outage_s": "outage",
-    "availability": "available",
+    "availability": "availability",
 }
 _CELLS_PER_SCENARIO_MAX = 4
 
 EarlierDrill = tuple[str, DrillRecord]
-"""The name of an earlier drill's directory, next to the current one, and its record."""
+"""The directory name and record of an earlier drill, which is a sibling of the current one."""
 
 
 class Row(msgspec.Struct, frozen=True, kw_only=True):
-    """One scenario.
+    """One scenario in the table.
 
     Attributes:
-        place: its position in the drill's file, from 1.
-        cases: its runs, worst first.
-        left_out: how many more there are.
-        verdicts: how many runs gave which verdict.
-        before: its status in earlier drills, and when that was, oldest first.
+        place: its position in the drill file, starting at 1.
+        cases: the runs that are shown, worst first.
+        left_out: the number of runs that are not shown.
+        verdicts: the number of runs with each verdict.
+        before: its status in each earlier drill and the time of that drill, oldest first.
     """
 
     place: int
@@ -56,12 +57,12 @@ class Row(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Matrix(msgspec.Struct, frozen=True, kw_only=True):
-    """The scenarios by what was tested, in lines, and by faults, in columns.
+    """The scenarios as a matrix, with a line for each test and a column for each set of faults.
 
     Attributes:
-        columns: faults and substrate.
-        lines: workload, system and bugs; and for each column the scenarios.
-        beside: how many scenarios are left out, because they share no column with others.
+        columns: the faults and the substrate of each column.
+        lines: the workload, system and bugs of each line, and its scenarios in each column.
+        beside: the number of scenarios that are omitted because they share no column with others.
     """
 
     columns: Sequence[tuple[str, str]]
@@ -70,7 +71,7 @@ class Matrix(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def index_page(record: DrillRecord, earlier: Sequence[EarlierDrill] = ()) -> str:
-    """The page as text; the same record gives the same page, byte for byte."""
+    """Render the page. The output is deterministic, byte for byte."""
     rows = rows_of(record, earlier)
     statuses = Counter(row.scenario.status for row in rows)
     outcome = cases.outcome(record)
@@ -106,7 +107,7 @@ def index_page(record: DrillRecord, earlier: Sequence[EarlierDrill] = ()) -> str
 
 
 def rows_of(record: DrillRecord, earlier: Sequence[EarlierDrill] = ()) -> list[Row]:
-    """The scenarios of this shard, worst first, else in the order of the file."""
+    """Return the scenarios of this shard, worst first and then in file order."""
     earlier_statuses = [
         (
             drill.started or name,
@@ -140,11 +141,11 @@ def rows_of(record: DrillRecord, earlier: Sequence[EarlierDrill] = ()) -> list[R
 
 
 def matrix_of(rows: Sequence[Row]) -> Matrix | None:
-    """The rows as a matrix; None if it would be nearly empty.
+    """Arrange the rows as a matrix, or return None if it would be nearly empty.
 
-    A line is shown if it has several columns, or a column that it shares with another line.  Many
-    seeded bugs, each under the one fault that reveals it, form a list and no matrix: if too few cells
-    would be filled, lines with a single column are left out.
+    A line is shown if it has several columns or shares a column with another line. A drill of many
+    seeded bugs, each with the one fault that reveals it, would fill little more than the diagonal.
+    So if too few cells are filled, lines with a single column are omitted.
     """
     lines: dict[tuple[str, str, tuple[str, ...]], dict[tuple[str, str], list[Row]]] = {}
     for row in sorted(rows, key=lambda row: row.place):

@@ -1,26 +1,31 @@
-"""``junit.xml``: the test results in the format of CI servers; a pure function of the record.
+"""``junit.xml``: the results of a drill in the format that CI servers read.
 
-One ``testsuite`` for each scenario, one ``testcase`` for each of its runs:
+Each scenario is a ``testsuite``, and each of its runs is a ``testcase``:
 
     <testsuites name="nightly" tests="2" failures="1" errors="0" skipped="0" time="9.710">
       <testsuite name="registers/sim" tests="2" failures="1" ...>
         <properties><property name="substrate" value="sim"/>...</properties>
         <testcase classname="nightly.registers/sim" name="seed 1" time="4.810">...</testcase>
         <testcase classname="nightly.registers/sim" name="seed 2" time="4.900">
-          <failure message="expected valid, got INVALID: a stale read ..." type="stale-read">...
+          <failure message="expected valid, got INVALID: stale read ..." type="stale-read">...
 
-The reasons for this structure: GitLab and Jenkins identify a test by its class and name, so that a seed
-that fails is *new* the first night and *still failing* the next, and every server groups the seeds of a
-scenario.  One test for each scenario would hide which seeds failed.  One suite for everything would be
-useless on servers that sum up suites.
+GitLab and Jenkins identify a test by its class and name. With this structure, a failing seed is
+reported as new on the first night and as still failing on the next, and the seeds of a scenario are
+grouped. One test per scenario would hide which seeds failed, and a single suite would be useless on
+servers that show only totals per suite.
 
-- failure: not as expected, a figure not reached, or undecided (its ``type`` is the reason).  Undecided
-  runs are skipped instead if the drill only warns of them, unless they were cut short;
-- error: it could not be run or judged (exit code 2 or 4);
-- skipped: left out, or not yet run.  Scenarios of other shards are not in the file at all, because
-  servers that merge the files of all shards would take the skipped case for the result.
+A test case that did not pass has one of these elements. Its ``message`` has the first line of the
+verdict, and its body has the whole text.
 
-Characters that XML cannot hold (control characters, half surrogate pairs) become visible symbols.
+- ``failure``: the verdict was unexpected, a limit was not met, or the run was undecided (``type``
+  is then the reason). With ``--unknown warn``, undecided runs are skipped instead, unless they were
+  interrupted.
+- ``error``: the test could not be run or checked (exit code 2 or 4).
+- ``skipped``: the run was skipped or has not started. Scenarios of other shards are omitted
+  entirely, because a server that merges the files of all shards would report them as skipped.
+
+Characters that XML does not allow (control characters and unpaired surrogates) are replaced with
+visible symbols.
 """
 
 from __future__ import annotations
@@ -38,11 +43,11 @@ from splitbrain.results.text import shorten, visible
 _TIMESTAMP = re.compile(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(\.\d+)?(Z|[+-]\d\d:\d\d)?", re.ASCII)
 _COUNTS = {"failure": "failures", "error": "errors", "skipped": "skipped"}
 _MESSAGE_LENGTH = 1_000
-"""Characters of a message, which is an attribute and shown in lists; the element has the full text."""
+"""The maximum length of the ``message`` attribute. The element's body has the full text."""
 
 
 def junit(record: DrillRecord) -> bytes:
-    """The file's content, with the runs made so far."""
+    """Return the contents of the file for the runs so far."""
     suites = [
         (scenario, cases_of(scenario)) for scenario in record.scenarios if is_in_shard(scenario)
     ]
@@ -111,12 +116,12 @@ def _result_element(outcome: str, case: Case) -> ET.Element:
         reason = f"{case.kind}: " if case.status == "unknown" and case.kind else ""
         return ET.Element("skipped", {"message": visible(reason) + message})
     element = ET.Element(outcome, {"message": message, "type": visible(case.kind)})
-    element.text = visible(case.message)
+    element.text = visible("\n".join([case.message, *case.details]))
     return element
 
 
 def _outcome(case: Case, record: DrillRecord) -> str:
-    """The element's name; empty for a case that passed."""
+    """Return the name of the result element, or an empty string if the case passed."""
     if case.status == "unknown":
         cut_short = case.run is not None and case.run.reason == "unfinished"
         return "failure" if record.unknown_fails or cut_short else "skipped"
@@ -124,11 +129,11 @@ def _outcome(case: Case, record: DrillRecord) -> str:
 
 
 def _output_text(record: DrillRecord, case: Case) -> str:
-    """Everything that a person needs who sees only the CI server's page."""
+    """Return the ``system-out`` text, for readers who only see the CI server's page."""
     run = case.run
     assert run is not None
     report = report_of(record, run)
-    lines = [run.sentence, *run.missed]
+    lines = [run.sentence, *run.details, *run.missed]
     lines += [f"{name}: {value:g}" for name, value in run.figures.items()]
     if run.repeated:
         lines.append("this seed failed in an earlier drill, so it ran first")
@@ -163,6 +168,6 @@ def _count_attributes(counts: Counter[str], seconds: float) -> dict[str, str]:
 
 
 def _duration_s(cases: Iterable[Case]) -> float:
-    """Wall time in seconds; impossible values are ignored."""
+    """Return the total wall-clock time in seconds, ignoring invalid values."""
     times = [case.run.seconds for case in cases if case.run is not None]
     return sum(time for time in times if math.isfinite(time) and time > 0)

@@ -1,14 +1,14 @@
-"""Writes all outputs of a drill, again from its record after each scenario.
+"""Writes the outputs of a drill. They are regenerated from its record after each scenario.
 
     write_outputs(record, directory, summary=Path(os.environ["GITHUB_STEP_SUMMARY"]))
 
-    drill.json    the record itself; ``read_drill_record`` reads it back
-    junit.xml     for CI servers
-    summary.md    for people who read it there
-    index.html    for people: the matrix, and a link to each run's report
+    drill.json    the record itself, which ``read_drill_record`` reads back
+    junit.xml     test results for CI servers
+    summary.md    a summary for the CI job's page
+    index.html    the matrix of scenarios, with a link to each run's report
 
-Each file is replaced atomically: readers find the old content or the new one, even if the drill is
-killed.  If one file cannot be written, the others still are.
+Each file is replaced atomically, so readers see either the old or the new content, even if the
+drill is killed. A failure to write one file does not affect the others.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from splitbrain.results.runs import write_bytes
 from splitbrain.results.text import visible
 
 DRILLS_MAX = 10
-"""How many earlier drills are read."""
+"""The maximum number of earlier drills to read."""
 
 
 def write_outputs(record: DrillRecord, directory: Path, *, summary: Path | None = None) -> None:
@@ -40,17 +40,18 @@ def write_outputs(record: DrillRecord, directory: Path, *, summary: Path | None 
     Args:
         record: the state of the drill.
         directory: an existing directory for the files.
-        summary: a file that the drill shares with other tools, and in which it keeps a section:
-            GitHub's ``GITHUB_STEP_SUMMARY``.
+        summary: GitHub's ``GITHUB_STEP_SUMMARY`` file. It is shared with other tools, so the drill
+            only updates its own section.
 
     Raises:
-        HostError: some files could not be written, each with its reason; all others were.
+        HostError: some files could not be written. The message lists them, and all other files were
+            written.
     """
     makers: dict[str, Callable[[], bytes]] = {
         "junit.xml": lambda: junit(record),
         "summary.md": lambda: summary_text(record).encode(),
         "index.html": lambda: index_page(record, earlier_drills(record, directory)).encode(),
-        # Last: once it says that the drill is finished, another one may remove the directory.
+        # Write this last. Once it marks the drill as finished, the directory may be pruned.
         "drill.json": lambda: record_json(record),
     }
     problems = []
@@ -71,13 +72,13 @@ def write_outputs(record: DrillRecord, directory: Path, *, summary: Path | None 
 def record_json(record: msgspec.Struct) -> bytes:
     try:
         text = msgspec.json.encode(record)
-    except UnicodeEncodeError:  # half a surrogate pair, in an error that some program wrote
+    except UnicodeEncodeError:  # an unpaired surrogate in another program's error message
         text = msgspec.json.encode(_made_visible(msgspec.to_builtins(record)))
     return msgspec.json.format(text) + b"\n"
 
 
 def _made_visible(value: Any) -> Any:
-    """The value with visible symbols for hidden and broken characters in all texts."""
+    """Apply ``visible`` to all strings in a nested value."""
     if isinstance(value, str):
         return visible(value)
     if isinstance(value, dict):
@@ -88,7 +89,7 @@ def _made_visible(value: Any) -> Any:
 
 
 def read_drill_record(directory: Path) -> DrillRecord:
-    """Read the record of a drill back.
+    """Read the record of a drill.
 
     Raises:
         MalformedFile: drill.json is missing or malformed.
@@ -97,18 +98,18 @@ def read_drill_record(directory: Path) -> DrillRecord:
     try:
         return decode_record(path.read_bytes(), DrillRecord)
     except OSError as error:
-        raise MalformedFile(path, None, f"no drill's directory: {error.strerror}") from error
+        raise MalformedFile(path, None, f"not a drill directory: {error.strerror}") from error
     except msgspec.MsgspecError as error:
-        raise MalformedFile(path, None, f"not a drill's record: {error}") from error
+        raise MalformedFile(path, None, f"invalid drill record: {error}") from error
 
 
 def earlier_drills(
     record: DrillRecord, directory: Path, limit: int = DRILLS_MAX
 ) -> list[EarlierDrill]:
-    """The last ``limit`` drills of the same name and shard before this one, oldest first.
+    """Return the previous ``limit`` drills with the same name and shard, oldest first.
 
-    Directories are named after their times, so their order is that of the drills.  Unreadable ones
-    (half-written, foreign, from a newer version) are ignored.
+    Directories are named after their start times, so they sort chronologically. Directories that
+    cannot be read (incomplete, unrelated, or from a newer version) are ignored.
     """
     drills: list[EarlierDrill] = []
     with contextlib.suppress(OSError):

@@ -1,8 +1,8 @@
-"""The state of a drill: pure data, from which every output is written.
+"""The state of a drill, as plain data from which every output is generated.
 
-A drill is a matrix of scenarios.  A scenario is one workload against one system under one nemesis, run
-once for each of its seeds.  The runner keeps one ``DrillRecord`` and writes all outputs from it after
-each scenario, so that a drill that is killed leaves its results so far.
+A drill is a matrix of scenarios. A scenario is one workload against one system under one nemesis,
+run once for each of its seeds. The runner keeps one ``DrillRecord`` and writes all outputs from it
+after each scenario, so a drill that is killed keeps its results so far.
 
     >>> run = RunRecord(seed=7, verdict="invalid", exit_code=1, sentence="INVALID: ...")
     >>> scenario = ScenarioRecord(name="stale", expect="invalid", status="passed", runs=(run,))
@@ -26,37 +26,46 @@ Status = Literal["passed", "failed", "unknown", "error", "skipped", "pending", "
 STATUSES: tuple[Status, ...] = (
     "failed", "error", "unknown", "running", "pending", "skipped", "passed",
 )  # fmt: skip
-"""Worst first.  failed: a verdict other than expected, or a figure that was not reached; unknown:
-undecided although a verdict was expected; error: it could not be run; skipped: left out for some
-reason;
-pending: not started yet; running: in progress."""
+"""The statuses of a scenario, worst first.
+
+    failed   a verdict was unexpected, or an acceptance limit was not met
+    error    the test could not be run
+    unknown  a run was undecided, although a definite verdict was expected
+    running  in progress
+    pending  not started yet
+    skipped  not run; ``ScenarioRecord.why`` has the reason
+    passed   everything was as expected
+"""
 
 
 class RunRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """One run of a scenario.
 
     Attributes:
-        seed: its seed.
-        verdict: its verdict, or ``error`` where it could not be run or judged.
-        exit_code: as ``splitbrain run`` would have ended.
-        sentence: the verdict, or the error, in a sentence.
-        reason: for unknown its fixed word (``vacuous``, ``no-effect``, ...); for an error its class.
-        missed: one line for each acceptance figure that was not reached.
-        kinds: kinds of the anomalies found, each once.
-        figures: by name: ``lost`` (acknowledged operations lost), ``recovery_s`` (longest time
-            from a heal to the next success), ``outage_s`` (longest time without a success),
-            ``availability`` (share of the seconds with a success, 0 to 1); in an experiment those of
-            its arms.
-        directory: its run directory; empty where there is none.
-        seconds: wall time that it took.
-        again: the command that runs it again.
-        repeated: it ran because this seed failed in an earlier drill.
+        seed: the seed of the run.
+        verdict: the verdict, or ``error`` if the test could not be run or checked.
+        exit_code: the exit code that ``splitbrain run`` would have returned.
+        sentence: the first line of the verdict, or the error message.
+        details: the remaining lines of the verdict: the evidence and the totals.
+        reason: the reason for an unknown verdict (``vacuous``, ``no-effect``, ...), or the class of
+            an error.
+        missed: one message for each acceptance limit that was not met.
+        kinds: the distinct kinds of the anomalies found.
+        figures: measurements by name. A drill has ``lost`` (acknowledged operations lost),
+            ``recovery_s`` (longest time from a heal to the next success), ``outage_s`` (longest
+            time without a success) and ``availability`` (fraction of seconds with a success). An
+            experiment has the figures by which it compares its arms.
+        directory: the run directory, or empty if there is none.
+        seconds: the wall-clock duration of the run.
+        again: the command that repeats the run.
+        repeated: whether it was run first because this seed failed in an earlier drill.
     """
 
     seed: int
     verdict: Verdict | Literal["error"]
     exit_code: int
     sentence: str
+    details: tuple[str, ...] = ()
     reason: str | None = None
     missed: tuple[str, ...] = ()
     kinds: tuple[str, ...] = ()
@@ -69,15 +78,15 @@ class RunRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class ScenarioRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """One scenario of a drill, and what came of it.
+    """One scenario of a drill, and its results.
 
     Attributes:
-        name: unique in its drill.
-        line: where it begins in the drill's file; 0 if unknown.
-        status: the worst of its runs, see ``STATUSES``.
-        why: for ``skipped``: the reason (another shard, the deadline, an interruption, or what is not
-            installed and how to install it).
-        missing: it was skipped because something that its system needs is not installed.
+        name: unique within the drill.
+        line: its line number in the drill file; 0 if unknown.
+        status: the worst status of its runs.
+        why: the reason why runs were skipped: another shard, the deadline, an interruption, or a
+            missing dependency and how to install it.
+        missing: whether it was skipped because a dependency is not installed.
     """
 
     name: str
@@ -95,23 +104,23 @@ class ScenarioRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tr
 
     @property
     def seconds(self) -> float:
-        """Wall time of its runs."""
+        """The total wall-clock time of the scenario's runs."""
         return sum(run.seconds for run in self.runs)
 
 
 class DrillRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """A whole drill.
+    """A drill and its results.
 
     Attributes:
-        name: of the drill.
-        file: the TOML file that describes it.
-        directory: where its outputs lie; run directories lie below it.
-        started: UTC, ISO 8601.
-        command: the command line that runs it again.
-        shard: such as ``2/4``; empty if it is whole.
+        name: the name of the drill.
+        file: the drill's TOML file.
+        directory: the directory of its outputs, which also contains its run directories.
+        started: the start time in UTC, in ISO 8601 format.
+        command: the command line that reruns the drill.
+        shard: the shard, such as ``2/4``, or empty if the drill is not sharded.
         unknown_fails: whether undecided scenarios make the drill fail.
-        finished: False while it goes on, and for ever if it was killed.
-        ci: the CI job that runs it.
+        finished: false while the drill is running, or if it was killed.
+        ci: the CI job that runs the drill.
     """
 
     name: str
@@ -131,5 +140,5 @@ class DrillRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
 
     @property
     def seconds(self) -> float:
-        """Wall time of all runs."""
+        """The total wall-clock time of all runs."""
         return sum(scenario.seconds for scenario in self.scenarios)

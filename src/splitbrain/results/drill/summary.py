@@ -1,25 +1,25 @@
-r"""``summary.md``: the results of a drill for a CI server's page.
+r"""``summary.md``: the results of a drill for a CI job's page.
 
-First come the counts, then every scenario that is not as expected with its sentence, its seed and the
-command that repeats it, then the others, folded.  GitHub ignores a summary of more than 1 MiB.  So rows
-are left out if necessary, those that passed first, and the text says so.
+The summary starts with the counts. It then lists each unexpected result with its seed, its verdict
+and the command that repeats it, followed by the other scenarios in a collapsed section. GitHub
+ignores a summary larger than 1 MiB, so rows are omitted if necessary, passing ones first, and a
+note reports the omission.
 
-Sentences hold values from systems that may be broken, or from malicious people.  So every character
-with a meaning in Markdown or HTML becomes a numeric entity, which no parser takes for markup, and
-links and mentions of users are broken up.
+Verdicts contain values from systems that may be broken or malicious. Every character with a meaning
+in Markdown or HTML is therefore written as a numeric entity, which no parser treats as markup, and
+links and user mentions are broken up.
 
     >>> escape("*k* | <b> @me")
     '&#42;k&#42; &#124; &#60;b&#62; @<!-- -->me'
 
-**GitHub's step summary** is a file to which every tool of a step appends, and a drill keeps a section
-in it.  The drill writes after each scenario, and then replaces its section; what others wrote before
-and after it stays.  Two comments with the drill's ID enclose the section, so that two drills in one
-step have one each.
+**GitHub's step summary** is a file to which every tool in a step appends. A drill replaces its own
+section of that file after each scenario, and preserves the text before and after it. The section is
+delimited by two comments with the drill's ID, so two drills in the same step each have their own.
 
-Unlike the other outputs, this file is written in place, not replaced by a rename: a shell that has it
-open for appending (``... | tee -a "$GITHUB_STEP_SUMMARY"``) would go on writing into the removed
-file.  A lock serializes the writes of several drills; GitHub's runner reads the file at the end of
-the step.
+Unlike the other outputs, this file is written in place instead of being replaced by a rename.
+Otherwise a shell that has it open for appending (``... | tee -a "$GITHUB_STEP_SUMMARY"``) would
+keep writing to the deleted file. A lock serializes writes from several drills, and GitHub's runner
+reads the file at the end of the step.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ from splitbrain.results.drill.cases import (
     worst_figure,
 )
 from splitbrain.results.drill.record import DrillRecord, ScenarioRecord
-from splitbrain.results.text import count, plural, shorten, visible
+from splitbrain.results.text import count, plural, shorten, split_details, visible
 
 LIMIT_BYTES = 1_000_000
 """A little less than the 1 MiB that GitHub accepts for the summary of a step."""
@@ -61,14 +61,14 @@ _NOT_AS_EXPECTED = ("failed", "error", "unknown")
 
 
 def escape(text: str) -> str:
-    """``text`` on one line, escaped so that Markdown and HTML show it literally."""
+    """Collapse text to one line, and escape it so that Markdown and HTML show it literally."""
     text = " ".join(visible(text).split())
     text = _SPECIAL.sub(lambda match: f"&#{ord(match.group())};", text)
     return _REFERENCE.sub(lambda match: f"{match.group()}<!-- -->", text)
 
 
 def summary(record: DrillRecord, limit_bytes: int = LIMIT_BYTES) -> str:
-    """The text, at most ``limit_bytes`` of UTF-8 long; empty if not even the counts fit."""
+    """Return at most ``limit_bytes`` of UTF-8 Markdown; empty if not even the counts fit."""
     scenarios = [scenario for scenario in record.scenarios if is_in_shard(scenario)]
     unexpected = [
         scenario
@@ -100,7 +100,7 @@ def summary(record: DrillRecord, limit_bytes: int = LIMIT_BYTES) -> str:
 
 
 _RESERVED_BYTES = 2_000
-"""Bytes reserved for the headers of tables, and for lines that say what was left out."""
+"""Bytes reserved for table headers and for the notes about omitted rows."""
 
 
 def _fitting_rows(rows: Sequence[str], free_bytes: int) -> tuple[list[str], int]:
@@ -119,9 +119,9 @@ def _head(record: DrillRecord) -> str:
     name = f"{symbol(outcome(record))} drill {escape(record.name)}{shard}"
     lines = [f"## {name}: {escape(headline(record))}", "", counts_line(record)]
     if not record.finished:
-        lines += ["", "_The drill is not finished._"]
+        lines += ["", "_The drill has not finished._"]
     if record.command:
-        lines += ["", f"Run it again: {_code(record.command)}"]
+        lines += ["", f"To rerun: {_code(record.command)}"]
     return "\n".join(lines) + "\n"
 
 
@@ -133,14 +133,12 @@ def _table(head: str, rows: Sequence[str]) -> list[str]:
 def _unexpected_lines(rows: Sequence[str], total: int) -> list[str]:
     if not total:
         return []
-    lines = ["### Not as expected", ""]
-    lines += _table("| | scenario | seed | what was found | run it again |", rows)
+    lines = ["### Unexpected results", ""]
+    lines += _table("| | scenario | seed | result | command to rerun |", rows)
     if total > len(rows):
         left_out = plural(total - len(rows), "more run")
-        lines += [
-            f"{left_out} not as expected, left out to keep this short: see index.html.",
-            "",
-        ]
+        note = f"Omitted {left_out} with unexpected results to keep this summary short."
+        lines += [f"{note} See index.html.", ""]
     return lines
 
 
@@ -149,10 +147,10 @@ def _other_lines(rows: Sequence[str], total: int) -> list[str]:
         return []
     names = " | ".join(name.removesuffix("_s").replace("_", " ") for name in FIGURES)
     lines = ["<details>", f"<summary>{plural(total, 'other scenario')}</summary>", ""]
-    lines += _table(f"| | scenario | expected | faults | runs | {names} | took |", rows)
+    lines += _table(f"| | scenario | expected | faults | runs | {names} | duration |", rows)
     if total > len(rows):
         left_out = count(total - len(rows))
-        lines += [f"{left_out} more, left out to keep this short: see index.html.", ""]
+        lines += [f"Omitted {left_out} more to keep this summary short. See index.html.", ""]
     return [*lines, "</details>", ""]
 
 
@@ -166,9 +164,23 @@ def _unexpected_row(record: DrillRecord, scenario: ScenarioRecord, case: Case) -
         f"{symbol(case.status)} {case.status}{kind_text}",
         escape(scenario.name) + bugs,
         str(run.seed) if run else "",
-        message + (f"<br>report: {_code(report)}" if report else ""),
+        message + _details_html(case.details) + (f"<br>report: {_code(report)}" if report else ""),
         _code(run.again) if run and run.again else "",
     )  # fmt: skip
+
+
+def _details_html(details: Sequence[str]) -> str:
+    """Format the evidence and totals of a verdict as further lines of a table cell."""
+    evidence, totals = split_details(details)
+    width = max((len(label) for label, _ in evidence), default=0)
+    # The labels are padded code spans, so they line up while the text after them can wrap.
+    lines = [
+        f"<code>{escape(label)}{'&nbsp;' * (width - len(label))}</code> "
+        + escape(shorten(text, _SENTENCE_LENGTH))
+        for label, text in evidence
+    ]
+    lines += [escape(shorten(totals, _SENTENCE_LENGTH))] if totals else []
+    return "".join(f"<br>{line}" for line in lines)
 
 
 def _other_row(scenario: ScenarioRecord) -> str:
@@ -190,7 +202,7 @@ def _row(*cells: str) -> str:
 
 
 def _code(text: str) -> str:
-    """Text to be copied, as HTML, because a table would split a code span at ``|``."""
+    """Format text as HTML ``<code>``, because a table would split a code span at ``|``."""
     return f"<code>{escape(shorten(text, _COMMAND_LENGTH))}</code>"
 
 
@@ -198,7 +210,7 @@ def _code(text: str) -> str:
 
 
 def write_step_summary(record: DrillRecord, path: Path) -> None:
-    """Put the drill's section into the file, in place of its earlier one.
+    """Write the drill's section to the step summary, replacing its previous version.
 
     Raises:
         HostError: the file cannot be written.
@@ -219,15 +231,15 @@ def write_step_summary(record: DrillRecord, path: Path) -> None:
 def insert_section(
     content: bytes, record: DrillRecord, limit_bytes: int = LIMIT_BYTES
 ) -> bytes:
-    """``content`` with the drill's section, which is shortened to keep the limit.
+    """Return ``content`` with the drill's section, shortened to fit within the limit.
 
-    If the rest of the file leaves no space, the section is left out.
+    If the rest of the file leaves no room, the section is omitted.
     """
     begin, end = _section_markers(record)
     before, found_begin, rest = content.partition(begin)
     _, found_end, after = rest.partition(end)
     if found_begin and not found_end:
-        after = b""  # a writer was killed half-way: everything after its beginning is its own
+        after = b""  # a killed writer left a partial section, which runs to the end
     if before and not before.endswith(b"\n"):
         before += b"\n"
     overhead = len(before) + len(begin) + len(end) + len(after) + 2
@@ -238,7 +250,7 @@ def insert_section(
 
 
 def _section_markers(record: DrillRecord) -> tuple[bytes, bytes]:
-    """The comments around a drill's section, with a hash: a name might end the comment."""
+    """Return the comments around a drill's section. A hash is used, as a name may hold ``-->``."""
     directory = str(Path(record.directory).absolute()) if record.directory else ""
     identity = f"{record.name}\0{directory}\0{record.started}"
     name = hashlib.sha256(identity.encode(errors="replace")).hexdigest()[:16]

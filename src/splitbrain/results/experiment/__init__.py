@@ -1,1 +1,1 @@
-"""The outputs of an experiment: its record, its outcome as text, its page, and the page of claims."""
+"""The outputs of an experiment: its record, its outcome text, its page and the claims page."""

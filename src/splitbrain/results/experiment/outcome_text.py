@@ -1,4 +1,4 @@
-"""The outcome of an experiment in words: for its table, its page and the page of claims."""
+"""Describes the outcome of an experiment, for its table, its page and the claims page."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ _TONES = {"holds": "valid", "holds if": "unknown", "refuted": "unknown", "undeci
 
 
 def number_text(value: float) -> str:
-    """A value with about three digits.
+    """Format a value with about three significant digits.
 
     >>> number_text(1234.5), number_text(7.128), number_text(3.0)
     ('1,234', '7.13', '3')
@@ -24,7 +24,7 @@ def number_text(value: float) -> str:
 
 
 def amount_text(name: str, value: float) -> str:
-    """A value of a figure: bytes with a unit, others without, because the column's title has it.
+    """Format a figure's value. Only sizes get a unit; other units are in the column title.
 
     >>> amount_text("gauge.stored-bytes", 1_234_567), amount_text("p99-ms", 7.0)
     ('1.23 MB', '7')
@@ -36,7 +36,7 @@ def amount_text(name: str, value: float) -> str:
 
 
 def range_text(name: str, spread: Spread) -> str:
-    """The range from the least to the greatest value; empty if all seeds have the same.
+    """Format the range of a figure, or return an empty string if all seeds gave the same value.
 
     >>> range_text("p99-ms", Spread(2.0, 1.5, 3.0)), range_text("p99-ms", Spread(0.0, 0.0, 0.0))
     ('1.5-3', '')
@@ -56,22 +56,28 @@ def column_text(name: str) -> str:
     """The title of a column, with the unit of its values.
 
     >>> column_text("p99-ms"), column_text("failed"), column_text("gauge.stored-bytes")
-    ('p99 (ms)', 'failed', 'stored')
+    ('p99 (ms)', 'failures', 'stored')
     """
     figure = figure_of(name)
     return f"{figure.title} ({figure.unit})" if figure.unit not in ("", BYTES) else figure.title
 
 
 def ranking_text(record: ExperimentRecord) -> str:
-    """How the arms rank, and with how many seeds."""
+    """Describe the ranking of the arms, and how many seeds agree with it."""
     ranking, title = record.ranking, figure_of(record.measure).title
     if ranking is None:
-        return f"Not every arm has the figure {record.measure}"
+        return (
+            f"The arms cannot be ranked, because {record.measure} was not measured in all of "
+            "them"
+        )
     if len(ranking.order) == 1:
-        return f"The arms are alike by {title}"
+        return f"All arms have about the same {title}"
     ranks = ", ".join(" ≈ ".join(arms) for arms in ranking.order)
     seeds = plural(len(ranking.seeds), "seed")
-    return f"Ranked by {title}, best first: {ranks}; {len(ranking.agree)} of {seeds} agree"
+    return (
+        f"Ranked by {title}, best first: {ranks} (same order with {len(ranking.agree)} of "
+        f"{seeds})"
+    )
 
 
 def figure_rows(record: ExperimentRecord) -> list[tuple[str, ...]]:
@@ -90,30 +96,38 @@ def _cell(name: str, spread: Spread | None) -> str:
 
 
 def headline(record: ExperimentRecord) -> tuple[str, str, str]:
-    """Tone, outcome and sentence for the experiment; problems that spoil its figures come first."""
+    """Return the tone, outcome and summary. Problems that invalidate the figures take priority."""
     for status in ("failed", "error", "unknown"):
         for arm in record.arms:
             if arm.status == status:
                 tone = "unknown" if status == "unknown" else "invalid"
                 return tone, *_worst_run_text(arm)
     if record.interrupted:
-        return "unknown", "interrupted", "Not every arm has run with every seed."
+        return (
+            "unknown",
+            "interrupted",
+            "The experiment was interrupted before all runs were done.",
+        )
     if not record.finished:
         return (
             "unknown",
             "running",
-            "The experiment is not finished: it is still running, or was killed.",
+            "The experiment is still running, or was killed.",
         )
     if record.judged is not None:
         judged = record.judged
-        words = f"only if {judged.words}" if judged.outcome == "holds if" else judged.words
+        words = (
+            f"this holds only if {judged.words}"
+            if judged.outcome == "holds if"
+            else judged.words
+        )
         sentence = f"{judged.claim} {words[:1].upper()}{words[1:]}."
         return _TONES[judged.outcome], judged.outcome, sentence
     return "valid", "done", f"{record.question} {ranking_text(record)}.".strip()
 
 
 def _worst_run_text(arm: ArmRecord) -> tuple[str, str]:
-    """The verdict and the sentence of an arm's worst run."""
+    """Return the verdict and the headline of an arm's worst run."""
     if not arm.runs:
         return arm.status, f"{arm.name}: {arm.why}"
     run = min(arm.runs, key=lambda run: _WORST_FIRST.index(run.verdict))

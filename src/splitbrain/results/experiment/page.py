@@ -1,9 +1,9 @@
-"""``index.html``: an experiment on one offline page, with the curves of all arms in the same charts.
+"""``index.html``: a self-contained page for an experiment, with all arms in the same charts.
 
-The page begins with the outcome; an invalid history takes precedence.  Then follow the curves, the
-figures with their ranges, the limits of the claim, and each run.  The page shares the report's style,
-charts, escaping, and content security policy, which allows no requests.  Its script only shows the
-values under the pointer and hides arms.
+The page starts with the outcome, or with an invalid history if there is one. It then shows the
+curves, the figures with their ranges, the limits of the claim, and each run. It uses the report's
+style, charts and escaping, and its content security policy, which blocks all requests. The script
+only shows the values under the pointer and toggles arms.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ RunsByArm = Mapping[str, Sequence[Measurements]]
 
 
 def page(record: ExperimentRecord, runs_by_arm: RunsByArm) -> str:
-    """The page as text; the same record and measurements give the same page, byte for byte."""
+    """Render the page. The output is deterministic, byte for byte."""
     script = resource("curves.js")
     style = resource("report.css") + resource("curves.css") + resource("experiment.css", _HERE)
     tone, word, sentence = headline(record)
@@ -53,7 +53,7 @@ def page(record: ExperimentRecord, runs_by_arm: RunsByArm) -> str:
         "word": word,
         "sentence": sentence,
         "order": ranking_text(record),
-        # The figure by which the arms rank comes first, because a phone shows only one.
+        # Put the ranking figure first, because only one column fits on a phone.
         "columns": sorted(record.columns, key=lambda name: name != record.measure),
         "strips": charts.strips(),
         "end_ms": charts.end_ms,
@@ -72,7 +72,7 @@ def page(record: ExperimentRecord, runs_by_arm: RunsByArm) -> str:
 
 
 def _charts(runs_by_arm: RunsByArm) -> CurveCharts:
-    """The curves of the arms, each the median of its runs."""
+    """Chart one curve per arm: the median of its runs."""
     arms = {arm: runs for arm, runs in runs_by_arm.items() if runs}
     all_runs = [run for runs in arms.values() for run in runs]
     length_ns = min((run.length_ns for run in all_runs), default=0)
@@ -97,7 +97,7 @@ def _medians(runs: Sequence[Measurements], step_ns: int, steps: int) -> Mapping[
 
 
 def _backdrop(runs: Sequence[Measurements], end_ns: int) -> list[str]:
-    """The outages of all runs; the more of them overlap, the darker the shade."""
+    """Shade the fault intervals of all runs, darker where more of them overlap."""
     width_min_ns = round(end_ns / 500)
     spans = [
         (begin, max(end, begin + width_min_ns)) for run in runs for begin, end in run.outages

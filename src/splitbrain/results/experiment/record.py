@@ -1,14 +1,14 @@
-"""The record of an experiment, and its conclusions: how the arms rank, and whether the claim holds.
+"""The record of an experiment and its conclusions: how the arms rank, and if the claim holds.
 
-The page and the table are written from the record.  The conclusions are pure functions of the figures
-of each run, by arm and seed.
+The page and the table are generated from the record. The conclusions are pure functions of each
+run's figures, by arm and seed.
 
 >>> fast, slow = {1: {"p99-ms": 5.0}, 2: {"p99-ms": 7.0}}, {1: {"p99-ms": 50.0}, 2: {"p99-ms": 6.0}}
 >>> rank({"fast": fast, "slow": slow}, "p99-ms", larger=False)
 Ranking(order=(('fast',), ('slow',)), agree=(1,), seeds=(1, 2))
 >>> half = Condition(arm="fast", figure="p99-ms", at_most=0.5, of="slow")
 >>> half.words, [half.is_met({"fast": fast, "slow": slow}, seed) for seed in (1, 2)]
-('fast: p99 at most 0.5 times that of slow', [True, False])
+('"fast" has at most 0.5 times the p99 of "slow"', [True, False])
 """
 
 from __future__ import annotations
@@ -27,10 +27,10 @@ from splitbrain.results.runs import CiJob
 from splitbrain.results.text import count
 
 EXPERIMENTS = "experiments"
-"""The directory of experiments in a store, and of the bundled ones in the package."""
+"""The subdirectory for experiments, in a results directory and in the package."""
 
 ALIKE = 0.05
-"""Arms whose medians differ by at most this share are considered alike."""
+"""Arms whose medians differ by at most this fraction are tied."""
 
 Figures = Mapping[str, Mapping[int, Mapping[str, float]]]
 """Arm -> seed -> figure -> value."""
@@ -38,12 +38,12 @@ Outcome = Literal["holds", "holds if", "refuted", "undecided"]
 
 
 class Ranking(msgspec.Struct, frozen=True):
-    """How arms rank by one figure.
+    """The ranking of the arms by one figure.
 
     Attributes:
-        order: best first, by their medians; arms that are alike stand together.
-        agree: seeds on which no arm does better than one that stands before it.
-        seeds: seeds on which every arm has the figure.
+        order: groups of tied arms, ordered by median, best first.
+        agree: the seeds with which no arm beats an arm that is ranked above it.
+        seeds: the seeds with which the figure was measured in every arm.
     """
 
     order: tuple[tuple[str, ...], ...]
@@ -54,15 +54,16 @@ class Ranking(msgspec.Struct, frozen=True):
 class Condition(
     msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, rename="kebab"
 ):
-    """A limit for a figure of one arm.
+    """A limit on one figure of one arm.
 
     Attributes:
-        arm: the arm.
+        arm: the name of the arm.
         figure: the name of the figure.
-        at_most: the upper limit; with `of`, a multiple of that arm's figure.
-        at_least: the lower limit; likewise.
-        of: the arm with whose figure this one is compared; empty: the limits are plain numbers.
-        when: in words, the case to which this limit applies; limits of one case belong together.
+        at_most: the upper limit. With `of`, it is a multiple of that arm's figure.
+        at_least: the lower limit. With `of`, it is a multiple of that arm's figure.
+        of: the arm to compare with. If empty, the limits are absolute values.
+        when: a description of the case to which the limit applies. Limits with the same case are
+            evaluated together.
     """
 
     arm: Annotated[str, Meta(min_length=1)]
@@ -74,34 +75,35 @@ class Condition(
 
     @property
     def words(self) -> str:
-        """The limit in words."""
-        return f"{self.arm}: {figure_of(self.figure).title} {self.limits}{self._measure}"
+        """A description of the limit."""
+        return self._describe(self.limits, "has")
 
     @property
     def limits(self) -> str:
-        """The numbers in words."""
+        """The bounds as text, such as ``at most 2``."""
         limits = [("at least", self.at_least), ("at most", self.at_most)]
         return " and ".join(f"{word} {limit:g}" for word, limit in limits if limit is not None)
 
-    @property
-    def _measure(self) -> str:
-        unit = figure_of(self.figure).unit
-        return f" times that of {self.of}" if self.of else f" {unit}".rstrip()
+    def _describe(self, amount: str, verb: str) -> str:
+        figure = figure_of(self.figure)
+        if self.of:
+            return f'"{self.arm}" {verb} {amount} times the {figure.title} of "{self.of}"'
+        return f'{figure.title} of "{self.arm}": {amount} {figure.unit}'.rstrip()
 
     @property
     def full_words(self) -> str:
-        """The limit in words, with its case."""
+        """A description of the limit, with its case."""
         return f"{self.words} ({self.when})" if self.when else self.words
 
     def measured_text(self, figures: Figures, seeds: Iterable[int]) -> str:
-        """The measured value in words: the median over the seeds."""
+        """Describe the measured value, as the median over the seeds."""
         pairs = [self._values(figures, seed) for seed in seeds]
         values = [value for value, _ in pairs if value is not None]
-        shares = [value / measure for value, measure in pairs if value is not None and measure]
-        title = f"{self.arm}: {figure_of(self.figure).title}"
-        if shares:
-            return f"{title} {_digits(shares)}{self._measure}"
-        return f"{title} {_digits(values)} ({self.of} has 0)" if values else f"{title} unknown"
+        ratios = [value / measure for value, measure in pairs if value is not None and measure]
+        if ratios:
+            return self._describe(_digits(ratios), "had")
+        amount = f'{_digits(values)} ("{self.of}" had 0)' if values else "not measured"
+        return f'{figure_of(self.figure).title} of "{self.arm}": {amount}'
 
     def _values(self, figures: Figures, seed: int) -> tuple[float | None, float | None]:
         """The arm's value, and the value with which it is compared."""
@@ -109,7 +111,7 @@ class Condition(
         return value, figures[self.of].get(seed, {}).get(self.figure) if self.of else 1.0
 
     def is_met(self, figures: Figures, seed: int) -> bool | None:
-        """Whether the limit is met with that seed; None if the figure was not measured."""
+        """Return whether the limit is met with this seed, or None if the figure was not measured."""
         value, measure = self._values(figures, seed)
         if value is None or measure is None:
             return None
@@ -118,15 +120,15 @@ class Condition(
 
 
 class Judged(msgspec.Struct, frozen=True, kw_only=True):
-    """What became of a claim.
+    """The result of evaluating a claim.
 
     Attributes:
-        claim: as the file has it.
-        outcome: `holds` on every seed; `holds if` for some cases or seeds; `refuted` on every seed;
-            `undecided` where nothing was measured.
-        words: when it holds, or what was found where a limit is broken, in words.
-        conditions: the limits in words, and the seeds that keep each.
-        found: what was measured for each limit, in words.
+        claim: the claim, as written in the file.
+        outcome: `holds` with every seed, `holds if` for some cases or seeds only, `refuted` with
+            every seed, or `undecided` if nothing was measured.
+        words: a description of when the claim holds, or of the measurements that refute it.
+        conditions: a description of each limit, and the seeds with which it was met.
+        found: a description of the measured value for each limit.
     """
 
     claim: str
@@ -137,12 +139,12 @@ class Judged(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Spread(msgspec.Struct, frozen=True):
-    """One figure of an arm over its seeds.
+    """The distribution of one figure over an arm's seeds.
 
     Attributes:
-        median: over the seeds.
-        least: of any seed.
-        most: of any seed.
+        median: the median value.
+        least: the minimum value.
+        most: the maximum value.
     """
 
     median: float
@@ -151,16 +153,17 @@ class Spread(msgspec.Struct, frozen=True):
 
 
 class ArmRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """One arm, and what came of it.
+    """One arm of an experiment, and its results.
 
     Attributes:
-        name: unique in its experiment.
-        line: where it begins in the file.
-        differs: what it has that another arm has not, by the name of the option or field.
-        status: `passed` if every history is as expected, see a drill's scenarios.
-        why: for runs that were left out: the reason.
-        runs: one for each seed, with its figures by name.
-        figures: the figures over all seeds.
+        name: unique within the experiment.
+        line: its line number in the file.
+        differs: the options and settings in which it differs from other arms, by name.
+        status: `passed` if every history had the expected verdict. The values are those of a
+            drill's scenarios.
+        why: the reason why runs were skipped, if any were.
+        runs: one run per seed, with its figures.
+        figures: the distribution of each figure over all seeds.
     """
 
     name: str
@@ -173,25 +176,25 @@ class ArmRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class ExperimentRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """A whole experiment.
+    """An experiment and its results.
 
     Attributes:
-        name: of the experiment.
-        question: what it asks, in a sentence.
-        file: the TOML file that describes it.
-        directory: where its outputs lie; run directories lie below it.
-        started: UTC, ISO 8601.
-        command: the command line that runs it again.
-        setting: what all arms share, in words.
-        finished: false while it goes on, and for ever if it was killed.
+        name: the name of the experiment.
+        question: the question that it answers, in one sentence.
+        file: the experiment's TOML file.
+        directory: the directory of its outputs, which also contains its run directories.
+        started: the start time in UTC, in ISO 8601 format.
+        command: the command line that reruns the experiment.
+        setting: a description of the settings that all arms share.
+        finished: false while the experiment is running, or if it was killed.
         exit: the exit code.
-        seeds: each arm runs once with each.
-        measure: the figure by which arms rank.
-        better: which of two values is the better one.
-        arms: in the order of the file.
-        ranking: how they rank; null if the measure is missing.
-        judged: what became of the claim; null without one.
-        ci: the CI job that runs it.
+        seeds: the seeds. Each arm runs once per seed.
+        measure: the figure by which the arms are ranked.
+        better: whether larger or smaller values are better.
+        arms: the arms, in file order.
+        ranking: the ranking of the arms; null if the measure is missing.
+        judged: the result of evaluating the claim; null if there is no claim.
+        ci: the CI job that runs the experiment.
     """
 
     name: str
@@ -213,7 +216,7 @@ class ExperimentRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=
 
     @property
     def interrupted(self) -> bool:
-        """Whether the user ended it early."""
+        """Whether the user stopped the experiment early."""
         reasons = {run.reason for arm in self.arms for run in arm.runs}
         return bool(reasons & {"unfinished", "Abandoned"}) or any(
             arm.why.startswith("interrupted") for arm in self.arms
@@ -221,7 +224,7 @@ class ExperimentRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=
 
     @property
     def columns(self) -> tuple[str, ...]:
-        """The figures that some arm has, in order."""
+        """The figures that at least one arm has, in display order."""
         names = {name for arm in self.arms for name in arm.figures}
         return (*(name for name in FIGURES if name in names), *sorted(names - FIGURES.keys()))
 
@@ -239,7 +242,7 @@ def spread(values: list[float]) -> Spread:
 
 
 def rank(figures: Figures, measure: str, *, larger: bool) -> Ranking | None:
-    """How the arms rank, and with which seeds; None unless all arms have the figure with some seed."""
+    """Rank the arms. Return None unless, for some seed, all arms have the figure."""
     seeds = [
         seed
         for seed in sorted(set().union(*figures.values()))
@@ -267,7 +270,7 @@ def rank(figures: Figures, measure: str, *, larger: bool) -> Ranking | None:
 
 
 def judge(claim: str, conditions: Sequence[Condition], figures: Figures) -> Judged:
-    """Whether a claim holds, by its limits; those without a case apply to every case."""
+    """Evaluate a claim against its limits. A limit without a case applies to every case."""
     all_seeds = sorted(set().union(*figures.values()))
     seeds = [
         seed
@@ -286,11 +289,10 @@ def judge(claim: str, conditions: Sequence[Condition], figures: Figures) -> Judg
     outcome, words = _outcome(seeds_by_case, seeds)
     if outcome == "refuted":
         words = "; ".join(
-            f"{measured_texts[limit]}, "
-            f"{f'with {len(kept_by[limit])} of {len(seeds)} seeds' if kept_by[limit] else 'not'} "
-            f"{limit.limits}"
+            f"{measured_texts[limit]}, but the claim requires {limit.limits}"
+            + (f" (met with {met} of {len(seeds)} seeds)" if met else "")
             for limit in conditions
-            if len(kept_by[limit]) < len(seeds)
+            if (met := len(kept_by[limit])) < len(seeds)
         )
     return Judged(
         claim=claim,
@@ -304,39 +306,42 @@ def judge(claim: str, conditions: Sequence[Condition], figures: Figures) -> Judg
 
 
 def _digits(values: Sequence[float]) -> str:
-    """The median to three digits."""
+    """Format the median with three significant digits."""
     return count(float(f"{median(values):.3g}"))
 
 
 def _case_text(case: str, seeds_met: Sequence[int], seeds: int) -> str:
-    """A case, followed by the seeds with which it holds, unless it does with all.
+    """Describe a case and, unless it holds with all seeds, the seeds with which it holds.
 
-    >>> _case_text("there are 512 clients", [1, 3], 5), _case_text("", [2], 2)
-    ('there are 512 clients and the seed is 1 or 3 (2 of 5)', 'the seed is 2 (1 of 2)')
+    >>> _case_text("there are 512 clients", [1, 3], 5)
+    'there are 512 clients, and then only with 2 of 5 seeds'
+    >>> _case_text("", [1, 2, 4], 5)
+    'the seed is 1, 2 or 4 (3 of 5 seeds)'
     """
-    seeds_text = " or ".join(map(str, seeds_met))
-    seeds_clause = (
-        f"the seed is {seeds_text} ({len(seeds_met)} of {seeds})"
-        if len(seeds_met) < seeds
-        else ""
-    )
-    return " and ".join(filter(None, (case, seeds_clause)))
+    if len(seeds_met) == seeds:
+        return case
+    count_text = f"{len(seeds_met)} of {seeds} seeds"
+    if case:
+        return f"{case}, and then only with {count_text}"
+    *others, last = map(str, seeds_met)
+    choices = f"{', '.join(others)} or {last}" if others else last
+    return f"the seed is {choices} ({count_text})"
 
 
 def _outcome(
     seeds_by_case: Mapping[str, set[int]], seeds: Sequence[int]
 ) -> tuple[Outcome, str]:
-    """The outcome, and in words when the claim holds; ``seeds_by_case``: seeds that meet each case."""
+    """Return the outcome and when the claim holds, given the seeds that satisfy each case."""
     if not seeds:
-        return "undecided", "no seed has all of its figures"
+        return "undecided", "no seed produced all the figures that the claim needs"
     if all(len(case_seeds) == len(seeds) for case_seeds in seeds_by_case.values()):
-        seeds_text = "the one seed" if len(seeds) == 1 else f"all {len(seeds)} seeds"
-        return "holds", f"true with {seeds_text}"
+        seeds_text = "the only seed" if len(seeds) == 1 else f"all {len(seeds)} seeds"
+        return "holds", f"confirmed with {seeds_text}"
     cases_met = [
         _case_text(case, sorted(case_seeds), len(seeds))
         for case, case_seeds in seeds_by_case.items()
         if case_seeds
     ]
     if cases_met:
-        return "holds if", "; or ".join(cases_met)
+        return "holds if", "; or if ".join(cases_met)
     return "refuted", ""

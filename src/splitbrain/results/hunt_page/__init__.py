@@ -1,6 +1,6 @@
-"""The page of a directory of hunts: its findings, and the coverage points that were reached or missed.
+"""The page of a hunt directory: its findings, and the coverage points reached and missed.
 
-It needs no script and loads nothing.
+The page is self-contained and needs no JavaScript.
 """
 
 from __future__ import annotations
@@ -17,21 +17,21 @@ _HERE = "splitbrain.results.hunt_page"
 
 
 class ListedFinding(msgspec.Struct, frozen=True):
-    """A finding, and the relative URL of its report; empty if there is none."""
+    """A finding, and the relative URL of its report, which is empty if there is no report."""
 
     finding: Finding
     report: str
 
 
 class Campaign(msgspec.Struct, frozen=True, kw_only=True):
-    """All hunts of one directory.
+    """The combined results of all hunts in one directory.
 
     Attributes:
-        undecided: how many runs had no verdict, by reason.
-        causes: the findings that still fail, those of one cause together.
-        has_violation: one of them is an invalid run, not only one that broke or got stuck.
+        undecided: the number of undecided runs, by reason.
+        causes: the findings that still fail, grouped by cause.
+        has_violation: whether any finding is an invalid run, as opposed to an error or a hang.
         gone: the findings that no longer fail.
-        commands: for places that few runs reached, the command of one of them.
+        commands: for each rarely reached coverage point, the command of a run that reached it.
     """
 
     runs: int
@@ -46,7 +46,7 @@ class Campaign(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def hunt_page(campaign: Campaign) -> str:
-    """The page as one file."""
+    """Render the page."""
     is_clean = not campaign.causes and campaign.runs > sum(campaign.undecided.values())
     places = campaign.places
     context = {

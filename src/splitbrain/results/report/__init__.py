@@ -1,17 +1,17 @@
-"""The report, one offline HTML file: what broke, when, under which fault, and how to repeat it.
+"""The HTML report: what went wrong, when, under which fault, and how to reproduce it.
 
     html = build_report(ReportData(result=result, history=history, spec=spec))
     write_report(path, data)
 
-``frame`` pairs invocations with completions.  ``operation_charts``, ``roles`` and ``clocks`` draw the
-charts, as ``strips`` on one time axis.  ``cards`` explain anomalies by possible ``states``, a
-``picture``, the ``versions`` of a key, and ``advice``.  ``tables`` and ``problems`` have the other
-sections.  ``embed`` packs the operations into the page for search and zoom.  ``build`` combines
-everything, each part within its ``size_limits``.
+``frame`` pairs invocations with completions. ``operation_charts``, ``roles`` and ``clocks`` draw
+the charts as ``strips`` on a shared time axis. ``cards`` explains each anomaly with the possible
+``states``, a ``picture``, the ``versions`` of its key, and ``advice``. ``tables`` and ``problems``
+build the other sections. ``embed`` packs the operations into the page for search and zoom.
+``build`` combines the parts and keeps each within its ``size_limits``.
 
-The charts are SVG, with a small script that only moves their view.  So the page works without
-JavaScript, follows the reader's light or dark scheme, can be printed, and has some 100 KB, where a
-charting library alone would have 1.3 MB.
+The report is one self-contained file. Its charts are SVG, with a small script for panning and
+zooming. It therefore works without JavaScript, follows the reader's light or dark theme, can be
+printed, and takes about 100 KB, whereas a charting library alone would take 1.3 MB.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
-"""What each kind of anomaly means, and where to look for its cause.
+"""What each kind of anomaly means, and what to check to find its cause.
 
-Kinds are the fixed names that checkers give.  A kind that is not listed gets no advice.
+Kinds that are not listed get no advice.
 
-    >>> advice_for("stale-read").look.split(";")[0]
-    'which node was leader when the read was served, and what entitled it to answer (quorum, lease)'
+    >>> advice_for("stale-read").look.split("?")[0]
+    'Which node served the read, and what allowed it to (a quorum or a lease)'
 """
 
 from __future__ import annotations
@@ -17,53 +17,57 @@ from splitbrain.checkers.kinds import NODE_INVARIANTS, is_ranked
 
 
 class Advice(msgspec.Struct, frozen=True):
-    """What the kind of anomaly means, and where to look for its cause."""
+    """The meaning of an anomaly kind and what to check, both as complete sentences."""
 
     means: str
     look: str
 
 
 _LOST: Final = Advice(
-    "a write was acknowledged, but later reads did not return it",
-    "whether the write was acknowledged before a majority had stored it; which leader took over "
-    "afterwards, and what its log contained; restarts that lost data not yet synced to disk",
+    "A write was acknowledged, but later reads did not return it.",
+    "Was the write acknowledged before a majority had stored it? Which leader took over "
+    "afterwards, and did its log contain the write? Did a restart lose data that had not "
+    "been synced to disk?",
 )
 _STALE: Final = Advice(
-    "a read returned a value that had been overwritten before the read began",
-    "which node was leader when the read was served, and what entitled it to answer (quorum, lease); "
-    "whether that node had been partitioned, paused or newly elected; caches and followers that serve "
-    "reads on their own; if no client ever read the newer value, whether a majority had stored it when "
-    "it was acknowledged",
+    "A read returned a value that had already been overwritten when the read began.",
+    "Which node served the read, and what allowed it to (a quorum or a lease)? Had that "
+    "node been partitioned, paused or just elected? Do caches or followers serve reads on "
+    "their own? If no client ever read the newer value, had a majority stored it when it "
+    "was acknowledged?",
 )
 _GARBAGE: Final = Advice(
-    "a value was read, or is stored, that no operation of this history can have written",
-    "data left over from an earlier run; values mixed up between keys; corruption that no checksum "
-    "detected",
+    "The system returned or stored a value that no operation in this history wrote.",
+    "Look for data left over from an earlier run, values mixed up between keys, and "
+    "corruption that no checksum detected.",
 )
 _REFUSED: Final = Advice(
-    "a write was reported as failed, but its value was read",
-    "which errors the client treats as definite failures: after a timeout, a lost connection or a "
-    "change of leader the outcome is unknown",
+    "A write was reported as failed, but its value was read later.",
+    "Which errors does the client treat as definite failures? After a timeout, a lost "
+    "connection or a leader change, the outcome is unknown.",
 )
 _DIRTY: Final = Advice(
-    "transactions read or overwrote each other's uncommitted writes",
-    "whether all writes of a transaction become visible at once; locks released before the commit; "
-    "writes applied one by one on another node",
+    "Transactions read or overwrote each other's uncommitted writes.",
+    "Do all writes of a transaction become visible atomically? Look for locks that are "
+    "released before the commit, and for replicas that apply writes one at a time.",
 )
 _SNAPSHOT: Final = Advice(
-    "a transaction read a state that never existed: newer in one place, older in another",
-    "whether all reads of a transaction use one snapshot, also across nodes; reads from replicas that "
-    "lag behind; transactions that are partly visible",
+    "A transaction read a state that never existed, with newer data for one key and older "
+    "data for another.",
+    "Do all reads of a transaction use the same snapshot, even across nodes? Look for reads "
+    "from lagging replicas, and for transactions that are only partly visible.",
 )
 _TWICE: Final = Advice(
-    "one write took effect twice",
-    "retries: a request that is sent again after a timeout needs an id by which the system "
-    "recognizes it",
+    "A write took effect twice.",
+    "Check how retries are handled. A request that is resent after a timeout needs an ID, "
+    "so that the system can recognize it as a duplicate.",
 )
 _PROTOCOL: Final = Advice(
-    "simulated nodes contradicted each other, whether or not a client has noticed",
-    "what these nodes did just before, in their logs; what a node must have stored, or heard from a "
-    "majority, before it answers; what a restart or a change of members makes it forget",
+    "The internal states of simulated nodes contradicted each other. Clients may not have "
+    "observed this yet.",
+    "Read the logs of these nodes just before the violation. What must a node have stored, "
+    "or confirmed with a majority, before it responds? What state does it lose in a restart "
+    "or a membership change?",
 )
 _ADVICE: Final[Mapping[str, Advice]] = {
     "stale-read": _STALE,
@@ -77,44 +81,49 @@ _ADVICE: Final[Mapping[str, Advice]] = {
     "write-applied-twice": _TWICE,
     "duplicate": _TWICE,
     "future-read": Advice(
-        "a value was read before its write began, or by a transaction whose snapshot is older than the "
-        "value",
-        "clocks used to order operations; reads that choose their own timestamp; whether the client "
-        "records the invocation before it sends the request",
+        "A value was read before its write began, or by a transaction whose snapshot is "
+        "older than the value.",
+        "Look for clocks that are used to order operations, and for reads that choose their "
+        "own timestamp. Does the client record the invocation before it sends the request?",
     ),
     "aborted-read": Advice(
-        "a value was read that was written by a transaction that never committed",
-        "reads that treat a locked value as committed; rollbacks that leave values behind",
+        "A read returned a value written by a transaction that never committed.",
+        "Look for reads that treat a locked value as committed, and for rollbacks that "
+        "leave values behind.",
     ),
     "commit-below-read": Advice(
-        "a read was correct at first; then a transaction committed at an earlier timestamp, and "
-        "changed the snapshot that had been read",
-        "when the commit timestamp is chosen: it must be after all keys are locked, and above every "
-        "timestamp at which they were read; whether reads wait for locks with an earlier timestamp",
+        "A read was correct when it happened, but a transaction later committed with an "
+        "earlier timestamp and changed the snapshot that had been read.",
+        "When is the commit timestamp chosen? It must be chosen after all keys are locked, "
+        "and be greater than every timestamp at which they were read. Do reads wait for "
+        "locks that have an earlier timestamp?",
     ),
     "commit-ts-mistold": Advice(
-        "a client was given another commit timestamp than the one stored with its writes",
-        "which timestamp the client keeps when a commit is retried, or when the store chooses it",
+        "The commit timestamp reported to a client differs from the one stored with its writes.",
+        "Which timestamp does the client keep when a commit is retried, or when the store "
+        "chooses the timestamp?",
     ),
     "half-transaction": Advice(
-        "some writes of an acknowledged transaction are stored, and others are missing",
-        "who may roll back a lock, and whether the primary lock is checked first; data missing after a "
-        "restart or a snapshot",
+        "Some writes of an acknowledged transaction are stored, but others are missing.",
+        "Which clients may roll back a lock, and do they check the primary lock first? Look "
+        "for data that is missing after a restart or a snapshot.",
     ),
     "fractured-read": Advice(
-        "a read returned some writes of a transaction, but not all of them",
-        "reads that ignore locks; parts of one read that use different timestamps",
+        "A read returned some writes of a transaction, but not all of them.",
+        "Look for reads that ignore locks, and for parts of one read that use different "
+        "timestamps.",
     ),
     "not-linearizable": Advice(
-        "no order of the operations explains all results, although each pair of them may look fine",
-        "between which two results the object changed unexpectedly: see the order in the picture, and "
-        "the versions of the key where they are listed",
+        "No order of the operations explains all results, although each pair of them may "
+        "look correct.",
+        "Find the two results between which the object changed unexpectedly. The order in "
+        "the diagram and the list of the key's versions can help.",
     ),
     "version-order": Advice(
-        "the versions that the server gave with its answers contradict what clients observed; the "
-        "results alone do not contradict each other",
-        "whether the server takes the version at the moment when the operation takes effect, and "
-        "whether all nodes count in the same way",
+        "The version numbers in the server's responses contradict what clients observed. "
+        "Without the version numbers, the results are consistent.",
+        "Does the server assign the version at the moment the operation takes effect? Do "
+        "all nodes number versions in the same way?",
     ),
     "G0": _DIRTY,
     "G1a": _REFUSED,
@@ -125,68 +134,63 @@ _ADVICE: Final[Mapping[str, Advice]] = {
     "G-nonadjacent": _SNAPSHOT,
     "G-monotonic": _SNAPSHOT,
     "causality-violation": Advice(
-        "a transaction read a value, but missed an earlier write on which that value depends",
-        "writes that reach a replica out of order; clients that switch replicas without saying what "
-        "they have already read",
+        "A transaction read a value, but missed an earlier write on which that value depends.",
+        "Look for writes that reach a replica out of order, and for clients that switch "
+        "replicas without passing on what they have already read.",
     ),
     "G2-item": Advice(
-        "each transaction missed the other's write, so neither of them can come first; snapshot "
-        "isolation allows this, serializability does not",
-        "which isolation level the database was set to, and what it calls serializable; reads that "
-        "take no lock and are not validated at the commit",
+        "Each transaction missed the other's write, so neither can come first. Snapshot "
+        "isolation allows this, but serializability does not.",
+        "Which isolation level was configured, and what does this database mean by "
+        "serializable? Look for reads that take no lock and are not validated at commit.",
     ),
     "lost-update": Advice(
-        "two transactions read the same version of a key, and each overwrote it without the other's "
-        "update",
-        "whether a commit is rejected if a key has changed since it was read; reads that should lock "
-        "what is updated next",
+        "Two transactions read the same version of a key, and each overwrote it without "
+        "seeing the other's update.",
+        "Is a commit rejected if a key has changed since it was read? Look for reads that "
+        "should lock the rows they are about to update.",
     ),
     "internal": Advice(
-        "a transaction read a value that contradicts its own earlier reads and writes",
-        "whether all its reads use one snapshot, with its own writes on top",
+        "A transaction read a value that contradicts its own earlier reads and writes.",
+        "Do all reads of a transaction use the same snapshot, combined with the "
+        "transaction's own writes?",
     ),
     "incompatible-order": Advice(
-        "two reads of one list disagree on the order of its elements",
-        "replicas that accepted writes independently, as in a split brain; merges after a partition",
+        "Two reads of the same list disagree on the order of its elements.",
+        "Look for replicas that accepted writes independently (split brain), and check how "
+        "they merge after a partition.",
     ),
     "divergence": Advice(
-        "two nodes return different values, although all faults are healed and all writes are done",
-        "whether both apply the same log: compare their last applied index and term, the snapshots "
-        "they installed, and entries truncated after they had been committed",
+        "Two nodes returned different values after all faults were healed and all writes "
+        "had finished.",
+        "Did both nodes apply the same log? Compare their last applied index and term and "
+        "the snapshots they installed, and look for committed entries that were truncated.",
     ),
     "lost-table": Advice(
-        "a database no longer knows the table that it served before",
-        "whether it syncs what it acknowledges: a table that is gone was created in unsynced files",
+        "A table that the database served earlier no longer exists.",
+        "Does the database sync to disk before it acknowledges? A table disappears if the "
+        "files that created it were never synced.",
     ),
     "node-crash": Advice(
-        "a node's process ended, and no injected fault had ended it",
-        "the first lines of the stack trace; a failed assertion names the broken invariant, but the "
-        "state was wrong before that: check what the node did after its last restart",
-    ),
-    "no-progress": Advice(
-        "after the last fault was healed, some client had no success within the time allowed",
-        "whether there was a leader at all (see the leaders over time); nodes that never came back; "
-        "clients that keep asking a node that cannot answer",
-    ),
-    "no-answer": Advice(
-        "an operation never ended: the client kept waiting long after its own time limit",
-        "what the client waits for without a limit, such as an answer to somebody else's request that "
-        "has failed",
+        "A node's process exited, and no injected fault caused it.",
+        "Start with the stack trace. A failed assertion names the broken invariant, but the "
+        "state went wrong earlier, so check what the node did after its last restart.",
     ),
     "duplicate-id": Advice(
-        "two clients were given the same id",
-        "whether a range of ids is stored durably before it is used, and what happens to it when "
-        "another node takes over",
+        "Two clients were given the same ID.",
+        "Is each range of IDs stored durably before it is used? What happens to the range "
+        "when another node takes over?",
     ),
     "unhandled-error": Advice(
-        "an error was returned that neither the client nor the workload expects",
-        "the error's text; declare it as definite or indefinite, or fix what raises it",
+        "An operation raised an error that neither the client nor the workload handles.",
+        "Read the error message. Then either declare the error as a definite or "
+        "indeterminate failure, or fix the code that raises it.",
     ),
 }
 
 
 def advice_for(kind: str, checker: str = "") -> Advice | None:
     if kind.startswith(("G-", "G2-")) and kind.endswith(("-process", "-realtime")):
-        return _STALE  # a cycle that only the order of sessions or real time closes
+        return _STALE  # the cycle exists only with session or real-time order
     is_invariant = checker == NODE_INVARIANTS and not is_ranked(kind)
     return _ADVICE.get(kind, _PROTOCOL if is_invariant else None)

@@ -1,4 +1,4 @@
-"""From ``ReportData`` to one HTML page: the template's context, and the file."""
+"""Builds the template context from ``ReportData``, and renders and writes the report."""
 
 from __future__ import annotations
 
@@ -39,8 +39,8 @@ from splitbrain.results.report.size_limits import (
 )
 from splitbrain.results.report.tables import sites_section
 from splitbrain.results.report.template import environment, page_assets, resource
-from splitbrain.results.text import first_sentence, shorten_clauses, span, visible
-from splitbrain.results.verdict_text import headline
+from splitbrain.results.text import first_sentence, shorten_clauses, visible
+from splitbrain.results.verdict_text import VerdictText, verdict_text
 
 _STYLES = ("report.css", "cards.css", "transactions.css")
 _SCRIPTS = (
@@ -52,22 +52,23 @@ _LINE_MAX = 300
 
 _COUNTS_BUDGET = 60_000
 _SLACK = 120_000
-"""Bytes for what depends on the packed operations: the script's data, the description of the sample."""
+"""Bytes reserved for the script's metadata and the description of the sample."""
 
 _NO_OPERATIONS: Mapping[str, Any] = {"packed": "", "kept": 0, "sampled": "", "meta": "{}"}
 
 _MARKS_MAX = 30
 _BAND_MAX = 300
 _TIMED_STRIPS = ("rate", "latency", "percentiles", "availability")
-"""Prefixes of strips that are meaningless if the history has no times."""
+"""Name prefixes of the strips that are omitted if the history has no timestamps."""
 
 
 def build_report(data: ReportData) -> str:
-    """The page as text, which loads nothing from elsewhere.
+    """Render the report as a self-contained HTML page.
 
-    It opens from a file, without a network and without JavaScript.  The same data gives the same
-    page, byte for byte.  It is always smaller than ``size_limits.PAGE_MAX`` bytes: the operations for
-    search get the space that other parts leave, and if that is too little, cards are made smaller.
+    The page can be opened from a file, without a network or JavaScript. The output is
+    deterministic, byte for byte, and always smaller than ``size_limits.PAGE_MAX`` bytes. The
+    searchable operations get the space that the other parts leave. If that is too little, the
+    anomaly cards are shortened.
     """
     page = Page(data)
     context = _context(page)
@@ -76,7 +77,7 @@ def build_report(data: ReportData) -> str:
         context |= _cards(page, max(0, CARDS_BUDGET - (other_bytes + PACKED_MIN - PAGE_MAX)))
         other_bytes = len(_render(context))
     context |= operations(page, max(PACKED_MIN, PAGE_MAX - other_bytes - _SLACK))
-    # Last, because it lists the parts above that failed.
+    # List the problems last, because they include parts of the page that failed to render.
     return _render({**context, **_problems(page)}).decode()
 
 
@@ -86,7 +87,7 @@ def _render(context: Mapping[str, Any]) -> bytes:
 
 
 def write_report(path: str | Path, data: ReportData) -> Path:
-    """Build the page and replace ``path`` atomically: a reader sees the old page or the new one."""
+    """Build the report and replace ``path`` atomically."""
     target = Path(path)
     text = build_report(data).encode("utf-8")
     handle, temporary = tempfile.mkstemp(dir=target.parent, prefix=f".{target.name}.")
@@ -108,20 +109,25 @@ def _context(page: Page) -> dict[str, Any]:
     leader_terms = page.make_part(
         "Leaders", lambda: roles.leader_terms(data.events, bands, page.horizon_ns), []
     )
-    sentence = page.make_part(
-        "The sentence", lambda: headline(result, data.history, data.spec, data.faults), result.summary
-    )  # fmt: skip
+    text = page.make_part(
+        "The verdict text",
+        lambda: verdict_text(result, data.history, data.spec, data.faults),
+        VerdictText(verdict=result.verdict, headline=result.summary),
+    )
     checkers, more_checkers = page.make_part("Checkers", lambda: _checkers(result), ([], 0))
     outcome_counts = np.bincount(page.frame.outcome, minlength=len(OUTCOMES)).tolist()
     script = _script()
     list_parts = {
         "outside": ("The fault model", lambda: _outside(facts)),
-        "left_out": ("Faults left out", lambda: left_out_lines(data.spec)),
+        "left_out": ("Skipped faults", lambda: left_out_lines(data.spec)),
         "commands": ("The commands", lambda: _commands(facts)),
-        "doubts": ("The reasons", lambda: fit(tables.undecided_reasons(result))[0]),
+        "unknown_reasons": (
+            "The reasons for the verdict",
+            lambda: fit(tables.undecided_reasons(result, data.spec))[0],
+        ),
         "tiles": ("Counts", lambda: tables.tiles(result, bands, leader_terms)),
         "fault_counts": (
-            "Counts of faults",
+            "Fault counts",
             lambda: fit(tables.fault_counts(result, bands, data.legend), _COUNTS_BUDGET)[0],
         ),
         "fault_rows": (
@@ -129,22 +135,22 @@ def _context(page: Page) -> dict[str, Any]:
             lambda: fit(tables.fault_rows(bands, data.history, page.nodes))[0],
         ),
         "log_tails": ("Node logs", lambda: _log_tails(data.log_tails)),
-        "spec_rows": ("The test", lambda: fit(tables.spec_rows(data.spec))[0]),
+        "spec_rows": ("The test settings", lambda: fit(tables.spec_rows(data.spec))[0]),
         "time_rows": ("Times", lambda: fit(tables.time_rows(facts))[0]),
         "fact_rows": ("Facts", lambda: fit(tables.fact_rows(facts, _SHOWN_FACTS))[0]),
     }
     return {
         "verdict": result.verdict,
         "word": result.verdict.upper(),
-        "headline": cut(sentence[:1].upper() + sentence[1:], VALUE_MAX),
-        "title": shorten_clauses(f"{result.verdict.upper()}: {sentence}", _LINE_MAX),
+        "headline": cut(text.headline, VALUE_MAX),
+        "details": text.details,
+        "title": shorten_clauses(text.sentence, _LINE_MAX),
         "spec": data.spec,
         **{
             name: str(facts.get(name) or "")
             for name in ("version", "cause", "run", "commit", "server")
         },
         "numbers": {"all": len(page.frame), **dict(zip(OUTCOMES, outcome_counts, strict=True))},
-        "length": span(page.horizon_ns) if page.horizon_ns > 0 and not page.timeless else "",
         "timeless": page.timeless,
         "fault_total": len(bands),
         "checkers": checkers,
@@ -162,7 +168,7 @@ def _context(page: Page) -> dict[str, Any]:
 
 
 def _cards(page: Page, budget: int) -> dict[str, Any]:
-    """The anomalies: cards in ``budget`` bytes, lines for the next ones, and how many remain."""
+    """Build cards within ``budget`` bytes, list the next anomalies, and count the rest."""
     shown_cards = page.make_part("The anomalies", lambda: cards.cards_of(page, budget), [])
     page.card_count = len(shown_cards)
     next_anomalies = [
@@ -182,11 +188,11 @@ def _cards(page: Page, budget: int) -> dict[str, Any]:
 
 
 def _problems(page: Page) -> dict[str, Any]:
-    """What went wrong: of the system, and of the harness."""
+    """Collect the problems of the system under test and of the harness."""
     failures = page.make_part("Failures", lambda: problems.failures_of(page.frame), [])
     system = page.make_part("Crashes", lambda: problems.system_problems(page.findings), [])
     harness = page.make_part(
-        "Problems of the harness", lambda: problems.harness_problems(page, failures), []
+        "Harness problems", lambda: problems.harness_problems(page, failures), []
     )
     return {
         "failures": [failure for failure in failures if not failure.unforeseen][:100],
@@ -197,7 +203,7 @@ def _problems(page: Page) -> dict[str, Any]:
 
 
 def _checkers(result: Result) -> tuple[list[dict[str, Any]], int]:
-    """The checkers' rows; if there are too many, those that are not valid come first."""
+    """Return the checkers' rows. If not all fit, valid results are dropped first."""
     rows = tables.checker_rows(result)
     if fit(rows)[1]:
         rows = sorted(rows, key=lambda row: row["verdict"] == "valid")
@@ -205,7 +211,7 @@ def _checkers(result: Result) -> tuple[list[dict[str, Any]], int]:
 
 
 def _log_tails(tails: Mapping[str, Sequence[str]]) -> list[tuple[str, list[str], int]]:
-    """For each node the last lines of its log that fit, and how many come before them."""
+    """Return, for each node, the last log lines that fit and the number of earlier lines."""
     budget = PART_MAX // max(1, len(tails))
     return [(node, *last_lines(lines, budget)) for node, lines in tails.items()]
 
@@ -216,7 +222,7 @@ def _outside(facts: Mapping[str, Any]) -> list[str]:
 
 
 def _commands(facts: Mapping[str, Any]) -> list[tuple[str, str]]:
-    rerun = {"Run it again": facts["command"]} if facts.get("command") else {}
+    rerun = {"Reproduce": facts["command"]} if facts.get("command") else {}
     listed = [*rerun.items(), *(facts.get("commands") or {}).items()]
     return [(str(name), str(command)) for name, command in listed]
 
@@ -231,7 +237,7 @@ def _script() -> str:
 
 
 def time_charts(page: Page, terms: Sequence[roles.LeaderTerm]) -> dict[str, Any]:
-    """The template's data for the charts."""
+    """Return the template context for the charts."""
     end_ms = max(strips.ms(page.horizon_ns), 0.001)
     return {
         "strips": _strips(page, terms),
@@ -243,11 +249,11 @@ def time_charts(page: Page, terms: Sequence[roles.LeaderTerm]) -> dict[str, Any]
 def _strips(page: Page, terms: Sequence[roles.LeaderTerm]) -> list[strips.Strip]:
     frame, nodes, bands, end_ns = page.frame, page.nodes, page.drawn_bands, page.horizon_ns
     makers = {
-        "The lane of anomalies": lambda: strips.anomaly_strip(
+        "The anomaly chart": lambda: strips.anomaly_strip(
             page.anomaly_times(_MARKS_MAX), end_ns
         ),
-        "The fault lane": lambda: strips.fault_strip(bands, end_ns, len(page.bands)),
-        "The lane of leaders": lambda: roles.leader_strip(
+        "The fault chart": lambda: strips.fault_strip(bands, end_ns, len(page.bands)),
+        "The leader chart": lambda: roles.leader_strip(
             terms, nodes, bands, end_ns, page.data.events
         ),
         "Leases": lambda: roles.lease_strip(
@@ -259,7 +265,7 @@ def _strips(page: Page, terms: Sequence[roles.LeaderTerm]) -> list[strips.Strip]
         "Clock offsets": lambda: clocks.clock_strip(
             clocks.segments_of(bands, page.nemesis, end_ns), bands, end_ns
         ),
-        "The rate": lambda: operation_charts.rate_strip(frame, bands, end_ns),
+        "The throughput chart": lambda: operation_charts.rate_strip(frame, bands, end_ns),
         "Availability": lambda: operation_charts.availability_strip(
             frame, page.data.answers, nodes, end_ns
         ),
@@ -281,7 +287,7 @@ def _strips(page: Page, terms: Sequence[roles.LeaderTerm]) -> list[strips.Strip]
 
 
 def operations(page: Page, budget: int) -> dict[str, Any]:
-    """The template's data for the page's script: the operations, in ``budget`` bytes, and ``meta``."""
+    """Return the script's data: the operations, packed into ``budget`` bytes, and ``meta``."""
     packed, sample = page.make_part("Search", lambda: _packed(page, budget), ("", None))
     return {
         "packed": packed,
@@ -305,7 +311,7 @@ def _packed(page: Page, budget: int) -> tuple[str, embed.Sample]:
 
 
 def _meta(page: Page, weight: float) -> dict[str, Any]:
-    """What the script needs in addition to the operations."""
+    """Return the data that the script needs besides the operations."""
     names = strips.fault_names(page.drawn_bands)
     return {
         "end": max(strips.ms(page.horizon_ns), 0.001),
@@ -322,5 +328,5 @@ def _meta(page: Page, weight: float) -> dict[str, Any]:
             ]
             for band in page.drawn_bands
         ],
-        "anomalies": page.make_part("Steps from anomaly to anomaly", page.anomaly_steps, []),
+        "anomalies": page.make_part("Anomaly navigation", page.anomaly_steps, []),
     }

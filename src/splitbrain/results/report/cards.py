@@ -1,19 +1,20 @@
-"""Anomaly cards: each shows one anomaly with all the evidence for it.
+"""Anomaly cards, each of which shows one anomaly with all of its evidence.
 
-A checker may put these fields into ``Anomaly.picture`` (all are optional; other fields are shown as
-they are):
+A checker can put these optional fields in ``Anomaly.picture``. Other fields are displayed as they
+are.
 
-``op``          index of the impossible event
-``states``, ``impossible``, ``order``, ``why``  the possible states before it, and why no operation fits
-                next: see ``states``
-``hidden``      how many more operations are involved
-``node``, ``log``  for a node crash: which node, and its last lines
-``answers``     for a divergence: the last answer of each node
-``graph``       transactions, and why no order of them is possible: see ``transactions``
+    op       the index of the offending event
+    states   the possible states before that event; see the module ``states``, which also describes
+        ``impossible``, ``order`` and ``why``
+    hidden   the number of other operations involved
+    node     for a crash, the node that crashed
+    log      for a crash, the last lines of that node's log
+    answers  for a divergence, the last response of each node
+    graph    transactions and their dependencies; see the module ``transactions``
 
-All cards share a budget of bytes.  The first ones are complete.  A card that would take more than a
-third of the remaining budget is made again with lower limits (``size_limits.LEVELS``).  When the
-budget is spent, the remaining anomalies have no cards.
+All cards share a byte budget. The first cards are complete. A card that would take more than a
+third of the remaining budget is rebuilt with lower limits (``size_limits.LEVELS``). Once the budget
+is used up, the remaining anomalies get no cards.
 """
 
 from __future__ import annotations
@@ -71,19 +72,23 @@ from splitbrain.results.text import (
     value_text,
     visible,
 )
-from splitbrain.results.verdict_text import AFTERMATH_NS, circumstances
+from splitbrain.results.verdict_text import AFTERMATH_NS, anomaly_text
 
 CARDS_MAX = 30
 _ANSWERS_MAX = 60
 _COPIED_MAX = 2_000
 _LINE_MAX = 1_000
 _KEY_OPS_MAX = 50_000
-"""How many operations are read to list the versions of keys."""
+"""The maximum number of operations that are read to list the versions of keys."""
 _MOMENTS_MAX = 200
 
+_TRIGGER_NOTE = (
+    "The trigger was confirmed by repeating the run without that fault, which produced no "
+    "anomaly up to this point."
+)
 _SAME_NS = 1_000_000
 _CHARTED_EVENTS = {"lease": "left_ms", "timestamp": "ms"}
-"""Frequent events that have a chart of their own if they have this field."""
+"""Frequent event kinds that have their own chart, and the field that the chart needs."""
 _HANDLED_FIELDS = frozenset({
     "answers", "calls", "graph", "hidden", "left_out", "log", "more_states", "node", "op", "ops",
     "order", "scope", "states", "impossible", "time_ns", "unstated", "why",
@@ -91,13 +96,13 @@ _HANDLED_FIELDS = frozenset({
 
 
 class Row(msgspec.Struct, frozen=True, kw_only=True):
-    """One operation of a table, as text.
+    """One operation as a table row.
 
     Attributes:
-        value: argument, arrow, result; shortened.
-        full: a longer version, if there is one.
-        where: the lines of the history that have the full values, if this row shortens any.
-        anchor: whether links to the operation lead here.
+        value: the argument and the result, joined by an arrow and truncated.
+        full: a longer version of ``value``, if there is one.
+        where: the lines of the history with the full values, if this row truncates any.
+        anchor: whether this row is the target of links to the operation.
     """
 
     index: int
@@ -118,7 +123,7 @@ class Row(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class NodeMessage(msgspec.Struct, frozen=True, kw_only=True):
-    """One message of a node: a line of its log, or an ``event``."""
+    """A log line or an event from a node."""
 
     time_ns: int
     node: str
@@ -130,9 +135,13 @@ class Card(msgspec.Struct, frozen=True, kw_only=True):
     """One anomaly, ready for the template.
 
     Attributes:
-        around: the faults that triggered it, or were in force.
-        unversioned: versions are not listed, because values of its key are shortened.
-        smaller: it is shortened, to keep the page small.
+        explanation: the checker's explanation.
+        headline: a short description of the anomaly.
+        details: the evidence lines below the headline.
+        around: a note that explains why a fault is called the trigger, if one is.
+        faults: the faults that are visible in the diagram.
+        unversioned: whether the versions of the key are omitted because its values are truncated.
+        smaller: whether the card was shortened to keep the page small.
     """
 
     number: int
@@ -140,6 +149,8 @@ class Card(msgspec.Struct, frozen=True, kw_only=True):
     key: str | None
     checker: str
     explanation: str
+    headline: str = ""
+    details: tuple[str, ...] = ()
     around: str
     faults: tuple[str, ...] = ()
     rows: tuple[Row, ...] = ()
@@ -164,7 +175,7 @@ class Card(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def cards_of(page: Page, budget: int = CARDS_BUDGET) -> list[Card]:
-    """Cards of the first ``CARDS_MAX`` anomalies, as many as fit into ``budget`` bytes of the page."""
+    """Build cards for the first ``CARDS_MAX`` anomalies, as many as fit in ``budget`` bytes."""
     cards: list[Card] = []
     shown_ops: set[int] = set()
     key_operations = _KeyOperations(page)
@@ -195,7 +206,7 @@ class _KeyOperations:
         self._operations: dict[int, list[Interval]] = {}
 
     def rows(self, key: Any) -> Ints:
-        """The rows of a key's operations; all rows if no operation has a key."""
+        """Return the rows of a key's operations, or all rows if no operation has a key."""
         if key is None:
             return np.arange(0 if self._frame.keys else len(self._frame))
         text = cut(key_text(abbreviate(key, NAME_MAX)), NAME_MAX)
@@ -203,7 +214,7 @@ class _KeyOperations:
         return np.flatnonzero(np.isin(self._frame.key, positions))
 
     def operations(self, rows: Ints) -> list[Interval]:
-        """The operations of these rows; none if they exceed the remaining number."""
+        """Return the operations of these rows, or none if that would exceed the total limit."""
         first = int(rows[0]) if len(rows) else -1
         if first not in self._operations:
             fitting_rows = rows.tolist() if len(rows) <= self._remaining else []
@@ -213,27 +224,27 @@ class _KeyOperations:
 
 
 class _Case(NamedTuple):
-    """One anomaly, and the data of the run that belong to it.
+    """One anomaly, and the related data from the run.
 
     Attributes:
-        data: the checker's picture.
-        neighbour_rows: rows of the frame from which its neighbours are chosen.
+        data: the checker's ``Anomaly.picture``.
+        neighbor_rows: the rows of the frame from which neighboring operations are chosen.
         key_operations: all operations on its key, if it is a register whose versions can be listed.
-        has_long_values: versions are not listed because some values are too long.
-        showed_ns: when it showed; -1 if no operation shows that.
+        has_long_values: whether some values are too long to list the versions.
+        occurred_ns: when the anomaly was observed, or -1 if it involves no operation.
     """
 
     anomaly: Anomaly
     data: Mapping[str, Any]
     evidence: Sequence[Interval]
     key: Any
-    neighbour_rows: Ints
+    neighbor_rows: Ints
     key_operations: Sequence[Interval]
     has_long_values: bool
-    showed_ns: int
+    occurred_ns: int
 
     def first_operations(self, count: int) -> list[Interval]:
-        """The first operations of the evidence, always including the impossible one."""
+        """Return the first operations of the evidence, always including the offending one."""
         first = list(self.evidence[:count])
         blamed_index = self.anomaly.blamed
         culprit = next((i for i in self.evidence[count:] if i.has_event(blamed_index)), None)
@@ -254,18 +265,18 @@ def _case(anomaly: Anomaly, page: Page, all_key_operations: _KeyOperations) -> _
         if op is not None
     )
     has_long_values = any(not fits(op.value) or not fits(op.ext) for op in ops)
-    neighbour_rows = np.arange(len(page.frame)) if key is None else rows
+    neighbor_rows = np.arange(len(page.frame)) if key is None else rows
     events = failing_operation(anomaly, pick(page.data.history, anomaly.ops))
-    showed_ns = -1 if events is None else events[1].time_ns
+    occurred_ns = -1 if events is None else events[1].time_ns
     return _Case(
         anomaly,
         data,
         evidence,
         key,
-        neighbour_rows,
+        neighbor_rows,
         [] if has_long_values else key_operations,
         has_long_values,
-        showed_ns,
+        occurred_ns,
     )
 
 
@@ -275,11 +286,8 @@ def _card(number: int, checker: str, case: _Case, page: Page, limits: CardLimits
     hidden_count = data.get("hidden")
     node = data.get("node") if isinstance(data.get("node"), str) else None
     log = as_list(data.get("log")) or list(page.data.log_tails.get(node or "", ()))
-    faults_text = circumstances(
-        anomaly, history, page.bands, page.nodes, aftermath_ns=AFTERMATH_NS
-    )  # fmt: skip
-    if any(band.triggered(case.showed_ns) for band in page.bands):
-        faults_text += ". Without its trigger the same run had no anomaly by then"
+    text = anomaly_text(anomaly, history, page.bands, page.nodes, aftermath_ns=AFTERMATH_NS)
+    has_trigger = any(band.triggered(case.occurred_ns) for band in page.bands)
     messages, more_messages = _node_messages(case, page, limits)
     shown_operations = case.first_operations(limits.rows)
     operations = [*shown_operations, *case.evidence[:_COPIED_MAX]]
@@ -293,7 +301,9 @@ def _card(number: int, checker: str, case: _Case, page: Page, limits: CardLimits
         key=None if anomaly.key is None else key_text(anomaly.key),
         checker=checker,
         explanation=cut(anomaly.explanation, limits.sentence),
-        around=cut(faults_text[:1].upper() + faults_text[1:], limits.sentence),
+        headline=text.headline,
+        details=text.details,
+        around=_TRIGGER_NOTE if has_trigger else "",
         faults=tuple(cut(fault, limits.sentence) for fault in _faults(case, page)),
         rows=tuple(
             row_of(interval, "" if page.timeless else time, anomaly.blamed, limits)
@@ -336,12 +346,14 @@ def _faults(case: _Case, page: Page) -> list[str]:
         for band in page.bands
         if band.start_ns < stop_ns and band.until_ns(page.horizon_ns) > start_ns
     ]
-    return [
-        f"{describe(band, page.nodes)}, {clock(band.start_ns)} to "
-        f"{clock(band.end_ns) if band.end_ns is not None else 'the end'}"
-        f"{' (trigger)' if band.triggered(case.showed_ns) else ''}"
-        for band in active_bands[:6]
-    ]
+    texts = []
+    for band in active_bands[:6]:
+        text = describe(band, page.nodes)
+        if not page.timeless:
+            end = clock(band.end_ns) if band.end_ns is not None else "the end of the run"
+            text += f" from {clock(band.start_ns)} to {end}"
+        texts.append(f"{text} (trigger)" if band.triggered(case.occurred_ns) else text)
+    return texts
 
 
 def _picture(
@@ -351,17 +363,17 @@ def _picture(
     rows = np.asarray(
         frame.rows_of(interval.begin.index for interval in shown_operations), np.int64
     )
-    neighbour_rows = members_near(
-        rows[np.isin(rows, case.neighbour_rows)], case.neighbour_rows, limits.neighbours
+    neighbor_rows = members_near(
+        rows[np.isin(rows, case.neighbor_rows)], case.neighbor_rows, limits.neighbours
     )
     order_operations = [frame[row] for row in frame.rows_of(index for index, _ in order)]
     return picture.draw(
         shown_operations,
-        [frame[row] for row in neighbour_rows.tolist()],
+        [frame[row] for row in neighbor_rows.tolist()],
         page.bands,
         page.horizon_ns,
         case.anomaly.blamed,
-        showed_ns=case.showed_ns,
+        showed_ns=case.occurred_ns,
         unit="" if page.timeless else " s",
         order=order,
         order_operations={interval.begin.index: interval for interval in order_operations},
@@ -385,7 +397,7 @@ def _answers(value: Any, limits: CardLimits) -> tuple[tuple[str, str], ...]:
 
 
 def _value_text(interval: Interval, value_max: int) -> str:
-    """The argument, an arrow, and the result."""
+    """Format the argument and the result, joined by an arrow."""
     argument, end = interval.begin.value, interval.end
     argument_text = "" if argument is None else value_text(abbreviate(argument, value_max))
     if end is None or end is interval.begin or end.value == argument:
@@ -400,7 +412,7 @@ def _value_text(interval: Interval, value_max: int) -> str:
 
 
 def row_of(interval: Interval, time: str, culprit: int | None, limits: CardLimits) -> Row:
-    """An operation as a row; ``time``: when it began."""
+    """Format an operation as a row. ``time`` is its formatted start time."""
     begin, end = interval.begin, interval.end
     value, full = (_value_text(interval, size) for size in (limits.short, limits.value))
     name_max = min(NAME_MAX, limits.short)
@@ -414,7 +426,7 @@ def row_of(interval: Interval, time: str, culprit: int | None, limits: CardLimit
         or not fits(op.key, NAME_MAX)
     ]
     duration_text = (
-        "no answer" if end is None else "" if not time else span(end.time_ns - begin.time_ns)
+        "no response" if end is None else "" if not time else span(end.time_ns - begin.time_ns)
     )
     return Row(
         index=begin.index,
@@ -440,10 +452,10 @@ def row_of(interval: Interval, time: str, culprit: int | None, limits: CardLimit
 def _node_messages(
     case: _Case, page: Page, limits: CardLimits
 ) -> tuple[list[NodeMessage], int]:
-    """Log lines and events of the nodes within two seconds of the anomaly, and how many more there are.
+    """Return node logs and events within 2 s of the anomaly, and the number omitted.
 
-    An event is left out if a log line of the same node and time says the same.  If there are too
-    many, those nearest to the impossible operation are shown.
+    An event is skipped if the node logged the same thing at the same time. If there are too many
+    messages, those closest to the offending operation are kept.
     """
     ops = pick(page.data.history, case.anomaly.ops[-_MOMENTS_MAX:])
     if page.timeless or not ops:
@@ -493,19 +505,16 @@ _LOG_LINES_MAX = 40
 
 
 def card_text(card: Card) -> str:
-    """The card as text; each section has its own heading."""
-    key_clause = f" of key {card.key}" if card.key is not None else ""
-    lines = [f"{card.kind}{key_clause}", card.explanation]
-    if card.around:
-        lines.append(f"{card.around}.")
+    """Format a card as plain text, with a heading for each section."""
+    lines = [card.headline, *card.details, "", card.explanation, *filter(None, [card.around])]
     if card.advice is not None:
-        lines += [f"It means: {card.advice.means}.", f"Where to look: {card.advice.look}."]
+        lines += [f"Meaning: {card.advice.means}", f"What to check: {card.advice.look}"]
     sections = (
         ("Operations", [_row_line(row) for row in card.rows]),
-        ("Shortened here, in full in", [row.where for row in card.rows if row.where]),
-        ("Possible states before it", list(_state_lines(card.reasoning))),
+        ("Full values of truncated operations", [row.where for row in card.rows if row.where]),
+        ("Possible states before the offending operation", list(_state_lines(card.reasoning))),
         ("Versions", list(_version_lines(card.versions)) if card.versions else []),
-        ("Last answers", [f"{node}: {answer}" for node, answer in card.answers]),
+        ("Last responses", [f"{node}: {answer}" for node, answer in card.answers]),
         (f"End of the log of {card.node}", list(card.log)),
         (
             "Node logs and events",
@@ -521,7 +530,7 @@ def card_text(card: Card) -> str:
 def _row_line(row: Row) -> str:
     words = [f"#{row.events}", row.time, f"process {row.process}", row.node, row.f, row.value]
     end = f"{row.outcome} {row.error}".strip()
-    remark = "  <- impossible" if row.culprit else ""
+    remark = "  <- offending operation" if row.culprit else ""
     return " ".join(word for word in words if word) + f": {end}{remark}"
 
 
@@ -559,16 +568,16 @@ def _version_lines(versions: Versions) -> Iterator[str]:
 
 
 TEXT_MAX = 60_000
-"""Characters of one copy; its last line counts the operations that do not fit."""
+"""The maximum length of copyable text. Its last line counts the operations that do not fit."""
 
 VALUE_MAX = 20_000
-"""Bytes of one operation's value in a copy."""
+"""The maximum size in bytes of one value in copyable text."""
 
 _NAMED_MAX = 12
 
 
 def lines_in_history(indexes: Sequence[int]) -> str:
-    """The lines of the history with these events: ``history.jsonl, lines 5 and 9``."""
+    """Name the lines that hold these events, such as ``history.jsonl, lines 5 and 9``."""
     lines = [count(index + 1) for index in dict.fromkeys(indexes)]
     unlisted = len(lines) - _NAMED_MAX
     listed = lines if unlisted <= 0 else [*lines[:_NAMED_MAX], f"{count(unlisted)} more"]
@@ -577,21 +586,21 @@ def lines_in_history(indexes: Sequence[int]) -> str:
 
 
 def json_lines(ops: Sequence[Op], budget: int = TEXT_MAX, value_max: int = VALUE_MAX) -> str:
-    """One JSON object per line, as in history.jsonl; values have at most ``value_max`` bytes."""
+    """Format operations as in history.jsonl, with values truncated to ``value_max`` bytes."""
     return "\n".join(_copy_lines(ops, _json_line, "#", budget, value_max))
 
 
 def edn_lines(ops: Sequence[Op], budget: int = TEXT_MAX, value_max: int = VALUE_MAX) -> str:
-    """One EDN map per line, as in ``history.edn``; values have at most ``value_max`` bytes.
+    """Format operations as in ``history.edn``, with values truncated to ``value_max`` bytes.
 
-    Hidden and bidirectional characters are escaped, so that they cannot affect the page or a terminal.
-    The last lines name the shortened operations and count the omitted ones.
+    Invisible and bidirectional characters are escaped, so that they cannot affect the page or a
+    terminal. Trailing comments name the truncated operations and count the omitted ones.
 
     >>> op = Op(index=3, time_ns=12, process=0, type="ok", f="read", key="x", value=3)
     >>> print(edn_lines([op]))
     {:index 3, :time 12, :type :ok, :process 0, :f :read, :value ["x" 3], :independent true}
     >>> print(edn_lines([op] * 3, budget=100).splitlines()[-1])
-    ; 2 more operations are too long for a copy: see history.jsonl
+    ; 2 more operations are omitted for length; see history.jsonl
     """
     return "\n".join(
         _copy_lines(ops, lambda op: _escape_hidden(line_of_op(op)), ";", budget, value_max)
@@ -601,7 +610,7 @@ def edn_lines(ops: Sequence[Op], budget: int = TEXT_MAX, value_max: int = VALUE_
 def json_script(
     ops: Sequence[Op], budget: int = TEXT_MAX, value_max: int = VALUE_MAX
 ) -> Markup:
-    """The operations of ``json_lines`` as an array for a ``<script>`` element."""
+    """Format the same operations as ``json_lines``, as an array for a ``<script>`` element."""
     lines = _copy_lines(ops, _json_line, "#", budget, value_max)
     operations = [json.loads(line) for line in lines if not line.startswith("#")]
     notes = [{"note": line[2:]} for line in lines if line.startswith("#")]
@@ -620,7 +629,7 @@ def _copy_lines(
     shortened: list[int] = []
     for op in ops:
         short_op = abbreviate_op(op, value_max)
-        # Drop the marks of the original format, which do not hold for a shortened operation.
+        # The markers of the original format no longer apply to a truncated operation.
         line = line_of(op if short_op is op else unmarked(short_op))
         budget -= len(line) + 1
         if budget < 0:
@@ -632,23 +641,24 @@ def _copy_lines(
     if shortened:
         count_text = plural(len(shortened), "operation")
         copied.append(
-            f"{comment} {count_text} shortened here, in full in {lines_in_history(shortened)}"
+            f"{comment} {count_text} truncated; the full values are in "
+            f"{lines_in_history(shortened)}"
         )
     if left_out:
         verb_phrase = "operation is" if left_out == 1 else "operations are"
         copied.append(
-            f"{comment} {left_out} more {verb_phrase} too long for a copy: see history.jsonl"
+            f"{comment} {left_out} more {verb_phrase} omitted for length; see history.jsonl"
         )
     return copied
 
 
 def _escape_hidden(line: str) -> str:
-    r"""An EDN line with its hidden characters escaped; they occur only in strings.
+    r"""Escape the invisible characters in an EDN line. They only occur inside strings.
 
     >>> _escape_hidden('{:value "a\u202eb"}')
     '{:value "a\\u202eb"}'
     """
     if visible(line) == line:
         return line
-    # Escaped as in JSON: characters beyond 16 bits become surrogate pairs.
+    # Escape as JSON does, so that characters above U+FFFF become surrogate pairs.
     return "".join(c if visible(c) == c else json.dumps(c)[1:-1] for c in line)

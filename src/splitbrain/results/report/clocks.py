@@ -1,14 +1,14 @@
-"""Clock offsets: how far the clock faults moved each node's wall clock.
+"""The chart of clock offsets: how far clock faults moved each node's wall clock.
 
-The nodes' clocks are not sampled while a test runs; a fault only reads a clock when it sets it.  So the
-lines show what the faults were meant to do, unless an observation contradicts their effect:
+Clocks are not sampled during a test, and a fault only reads a clock when it sets it. The chart
+therefore shows the intended effect of each fault, unless its probe found no effect:
 
     jump     a step, until the clock is reset or the node restarts
-    strobe   the range between the two values of the clock
+    strobe   the range between the clock's two values
     drift    a slope
 
-A stop of any clock fault resets the clocks of its targets, ``heal-all`` those of all nodes, and a
-killed node restarts with correct clocks.
+Stopping any clock fault resets the clocks of its targets, and ``heal-all`` resets the clocks of all
+nodes. A killed node restarts with correct clocks.
 """
 
 from __future__ import annotations
@@ -29,9 +29,9 @@ _LEAST_MS = 1.0
 
 
 class Segment(NamedTuple):
-    """A period of one node's clock, which begins with ``offset_ms`` and changes by ``rate``.
+    """A period in which a node's clock offset starts at ``offset_ms`` and changes at ``rate``.
 
-    ``flip_ms``: the additional offset in the other half of a strobe.
+    ``flip_ms`` is the additional offset during the other half of a strobe.
     """
 
     node: str
@@ -53,7 +53,7 @@ class Segment(NamedTuple):
 def segments_of(
     bands: Sequence[Application], nemesis: Sequence[Op], horizon_ns: int
 ) -> dict[str, list[Segment]]:
-    """The periods of each node whose clock was faulted, in order."""
+    """Return the segments of each node that had a clock fault, in order."""
     clock_faults = [b for b in bands if b.fault in _FAULTS and b.effect != "no-effect"]
     heal_times = [op.time_ns for op in nemesis if op.f == "heal-all" and op.process == NEMESIS]
     nodes = sorted({target for band in clock_faults for target in band.targets})
@@ -100,7 +100,7 @@ def _segments(
 
 
 def _effective_ns(band: Application) -> int:
-    """Since when a fault is known to be in force: when it had been applied."""
+    """Return the time from which a fault is known to be active: when injection completed."""
     return band.applied_ns if band.applied_ns is not None else band.start_ns
 
 
@@ -113,7 +113,7 @@ def _amount(parameters: Mapping[str, object], name: str) -> float:
 def clock_strip(
     segments: Mapping[str, Sequence[Segment]], bands: Sequence[Application], horizon_ns: int
 ) -> Strip | None:
-    """A lane for each node whose clock was faulted; zero is in the middle, and ahead is above it."""
+    """Draw a lane for each node that had a clock fault, with zero offset in the middle."""
     if not segments or horizon_ns <= 0:
         return None
     all_segments = [segment for line in segments.values() for segment in line]
@@ -130,8 +130,8 @@ def clock_strip(
         labels += _labels(line, row * LANE)
     return Strip(
         name="clocks",
-        title="Clock offsets (logarithmic, ahead is up)",
-        summary="as set by the clock faults (clocks are not sampled); "
+        title="Clock offsets (log scale; up is ahead)",
+        summary="as set by the faults, not measured; "
         + "; ".join(_farthest_text(line) for line in segments.values()),
         height=len(segments) * LANE,
         svg=svg_markup(elements),
@@ -143,7 +143,7 @@ def clock_strip(
 
 
 def _height(offset_ms: float, largest_ms: float) -> float:
-    """Pixels from the top of a lane that can show 1 ms and 100 s: logarithmic on both sides of zero."""
+    """Convert an offset to pixels from the top, on a symmetric log scale for 1 ms to 100 s."""
     top = math.log10(max(largest_ms, 10.0) / _LEAST_MS) + 0.15
     size = max(0.0, math.log10(max(abs(offset_ms), _LEAST_MS) / _LEAST_MS)) / top
     return LANE / 2 - math.copysign(size, offset_ms) * (LANE / 2 - 2)
@@ -174,14 +174,14 @@ def _labels(line: Sequence[Segment], top: float) -> list[Label]:
     labels = []
     for segment in line:
         if segment.flip_ms:
-            text = f"flips by {_signed(segment.flip_ms)}"
+            text = f"strobes by {_signed(segment.flip_ms)}"
         elif segment.rate:
             text = f"drifts {segment.rate * 100:+.1f} %"
         elif segment.offset_ms:
             text = _signed(segment.offset_ms)
         else:
             continue
-        # The line of a clock that is ahead is above zero, so its label is below, and vice versa.
+        # Put the label on the opposite side of zero from the line.
         is_ahead = segment.flipped_ms + segment.rate > 0
         label_top = top + (LANE / 2 - 3 if is_ahead else -1)
         labels.append(Label(text, label_top, ms(segment.start_ns), ms(segment.end_ns)))
@@ -197,4 +197,4 @@ def _farthest_text(line: Sequence[Segment]) -> str:
     farthest = max(
         (end for segment in line for end in (segment.flipped_ms, segment.last_ms)), key=abs
     )
-    return f"{visible(line[0].node)} at most {_signed(farthest)}"
+    return f"{visible(line[0].node)} up to {_signed(farthest)}"

@@ -1,7 +1,7 @@
-"""Figures of several runs over time, as lines on one axis: the arms of an experiment, or two runs.
+"""Line charts that overlay several runs: the arms of an experiment, or two compared runs.
 
-Lines differ in colour and in dashes.  The page's script (``curves.js``) shows the values under the
-pointer, and hides lines.
+Lines differ in color and dash pattern. The page's script (``curves.js``) shows the values under the
+pointer and toggles lines.
 """
 
 from __future__ import annotations
@@ -28,18 +28,18 @@ HEIGHT: Final = 132.0
 _TITLES: Final = {
     "throughput": "Successful operations per second",
     "load": "Requests sent per second",
-    "latency": "Latency: 99th percentile, by start time",
+    "latency": "99th percentile latency, by invocation time",
 }
 _STEPS: Final = 60
 
 
 def step_of(length_ns: int) -> int:
-    """The length of a step, so that a run of this length has about sixty steps."""
+    """Return a step length that divides a run of this length into about 60 steps."""
     return max(1, round(nice_step(length_ns / _STEPS / 1e9) * 1e9))
 
 
 def line_class(index: int) -> str:
-    """The CSS classes of a line: its colour and its dashes, which differ for 32 lines.
+    """Return the CSS classes for a line's color and dash pattern, unique for 32 lines.
 
     >>> line_class(0), line_class(8)
     ('curve a0 f0 d0', 'curve a8 f0 d1')
@@ -48,12 +48,12 @@ def line_class(index: int) -> str:
 
 
 class CurveCharts:
-    """A chart for each kind of figure, with a line for each run or arm that has it.
+    """One chart per kind of figure, with a line for each run or arm that has the figure.
 
     Args:
-        curves: name of the line -> kind of figure -> a value for each step, NaN if there is none.
-        step_ns: length of a step.
-        backdrop: SVG elements behind the lines, such as faults.
+        curves: the value at each step (NaN if missing), by line name and then by kind of figure.
+        step_ns: the length of a step.
+        backdrop: SVG elements to draw behind the lines, such as faults.
     """
 
     def __init__(
@@ -72,7 +72,7 @@ class CurveCharts:
         self.end_ms = max(ms(self._steps * step_ns), 0.001)
 
     def strips(self) -> list[Strip]:
-        """A chart for each kind of figure that any line has."""
+        """Return a chart for each kind of figure that at least one line has."""
         if not self._steps:
             return []
         kinds = [
@@ -95,7 +95,7 @@ class CurveCharts:
         indexes = {name: index for index, name in enumerate(self._curves)}
         return Strip(
             name=kind,
-            title=f"{_TITLES[kind]} (each step {span(self._step_ns)})",
+            title=f"{_TITLES[kind]} ({span(self._step_ns)} intervals)",
             height=HEIGHT,
             svg=svg_markup([
                 *self._backdrop,
@@ -110,7 +110,7 @@ class CurveCharts:
         )  # fmt: skip
 
     def _path(self, heights: Floats) -> str:
-        """A line through the middles of the steps, interrupted where there is no value."""
+        """Draw a line through the midpoints of the steps, with gaps for missing values."""
         parts, pen = [], "M"
         for step, y in enumerate(heights.tolist()):
             if np.isnan(y):
@@ -121,7 +121,7 @@ class CurveCharts:
         return "".join(parts)
 
     def data(self) -> object:
-        """The curves for the page's script, with three digits, and null where there is no value."""
+        """Return the curves for the script, with three significant digits and null for gaps."""
         return {
             "step": ms(self._step_ns),
             "arms": list(self._curves),
@@ -154,7 +154,7 @@ def _linear(values: Floats) -> Axis:
 
 
 def _logarithmic(values: Floats) -> Axis:
-    """Milliseconds on the report's axis."""
+    """Return a logarithmic axis for values in milliseconds, as in the report."""
     latencies_ns = np.round((values if len(values) else np.ones(1)) * 1e6).astype(np.int64)
     axis = LogAxis(latencies_ns, HEIGHT)
     return (lambda curve: axis.heights(curve * 1e6)), axis.labels()

@@ -1,19 +1,19 @@
-"""The operations of a page, compressed, for search, links and zooming.
+"""Packs operations into the report, for search, links and zooming.
 
-Operations are stored as columns (numbers as deltas, texts as positions in a table), then encoded as
-JSON, gzip and base64, with some 15 bytes per operation.  Browsers can decompress this natively.  The
-length of values depends on the space that the rest of the page leaves.
+Operations are stored in columns (numbers as deltas, strings as indexes into a table) and encoded as
+JSON, gzip and base64, which browsers can decode natively. This takes about 15 bytes per operation.
+Values are truncated to fit the space that the rest of the page leaves.
 
-All statistics are computed before: rates, percentiles, availability and the charts of the whole run
-cover all operations.  If a run has more operations than fit into a page, the page holds a sample, in
-this order until it is full:
+Statistics are computed beforehand, so rates, percentiles, availability and the charts of the whole
+run cover all operations. If a run has too many operations for the page, a sample is embedded,
+chosen in this order until the page is full:
 
-1. for each anomaly that has a card, all operations that the card shows; 2. for each such anomaly,
-beginning with the first, all neighbours of these operations, with the same key and
-   with any key; if not all of them fit, none of them;
-3. other operations that take part in anomalies;
-4. those that failed or whose outcome is unknown, and the slowest;
-5. an even sample of the others.
+1. The operations shown on anomaly cards.
+2. For each card in turn, the neighbors of its operations, both on the same key and on any key. A
+   card's neighbors are included only if all of them fit.
+3. Other operations that are involved in anomalies.
+4. Failed and indeterminate operations, and the slowest ones.
+5. An evenly spaced sample of the rest.
 """
 
 from __future__ import annotations
@@ -34,24 +34,24 @@ from splitbrain.results.report.size_limits import NAME_MAX, VALUE_MAX, abbreviat
 from splitbrain.results.text import count, key_text, plural, value_text
 
 LIMIT = 120_000
-"""How many operations a page holds at most."""
+"""The maximum number of operations in a page."""
 
-_NEIGHBOURS_MAX = 400
-_NEIGHBOURS_MIN = 20
-_NEIGHBOURS_TOTAL = 4_000
-"""Neighbours on one side of all operations of an anomaly's evidence together."""
+_NEIGHBORS_MAX = 400
+_NEIGHBORS_MIN = 20
+_NEIGHBORS_TOTAL = 4_000
+"""The maximum number of neighbors on each side, summed over an anomaly's operations."""
 
 _SLOWEST_SHARE = 50
 
 _TEXT_BUDGET = 6_000_000
-"""Bytes of all values in a page, before compression; long values are cut to meet it."""
+"""The total size of all values before compression. Long values are truncated to fit."""
 
 _LEAST_VALUE_MAX = 48
 _FIRST_VALUE_MAX = 400
-"""The first attempt allows each value at least so many bytes."""
+"""The first attempt allows at least this many bytes per value."""
 
 _UNCUT_NAMES_FROM = 80
-"""If values may have at least so many bytes, names are not cut."""
+"""Names are not truncated as long as values may have at least this many bytes."""
 
 _SUBSAMPLE_ROWS = 1_000
 _CLEARLY_TOO_LARGE = 2.5
@@ -59,7 +59,7 @@ _ABSENT = -1
 
 
 def script_json(value: Any) -> Markup:
-    r"""JSON for a ``<script>`` element: without ``<``, ``>`` and ``&``, in ASCII.
+    r"""Encode JSON for a ``<script>`` element: ASCII only, without ``<``, ``>`` or ``&``.
 
     >>> print(script_json({"a": "</script><!-- \u2028"}))
     {"a":"\u003c/script\u003e\u003c!-- \u2028"}
@@ -74,14 +74,14 @@ def script_json(value: Any) -> Markup:
 
 
 class Sample(msgspec.Struct, frozen=True, kw_only=True):
-    """The operations of a page.
+    """The operations that are embedded in a page.
 
     Attributes:
-        rows: of the frame, ascending.
-        is_even_sample: whether each row is part of the even sample, and represents ``weight``
-            operations.
-        weight: 1.0 if nothing was left out.
-        description: of the sample, for the page; empty if nothing was left out.
+        rows: their rows in the frame, ascending.
+        is_even_sample: for each row, whether it belongs to the evenly spaced sample and so
+            represents ``weight`` operations.
+        weight: 1.0 if nothing was omitted.
+        description: a description of the sample for the page, or empty if nothing was omitted.
     """
 
     rows: Ints
@@ -98,7 +98,7 @@ class _Choice:
         self.descriptions: list[str] = []
 
     def add(self, rows: Ints, count_max: int, name: str) -> None:
-        """Add at most so many of ``rows``, evenly spaced."""
+        """Add at most ``count_max`` of ``rows``, evenly spaced."""
         new_rows = rows[~self.chosen[rows]]
         added = (
             new_rows
@@ -111,14 +111,14 @@ class _Choice:
             total_clause = "" if all_prefix else f" of {count(len(new_rows))}"
             self.descriptions.append(f"{all_prefix}{count(len(added))}{total_clause} {name}")
 
-    def add_neighbours(
+    def add_neighbors(
         self, frame: Frame, cases: Sequence[Sequence[int]], count_max: int
     ) -> None:
-        """Add all neighbours of each case in turn, as long as those of a case fit completely."""
+        """Add the neighbors of each case in turn, and stop at the first case that does not fit."""
         count_before, case_count = int(self.chosen.sum()), 0
         for rows in cases:
-            neighbours = _neighbours_of(frame, rows, min(_NEIGHBOURS_TOTAL, count_max // 8))
-            new_rows = neighbours[~self.chosen[neighbours]]
+            neighbors = _neighbors_of(frame, rows, min(_NEIGHBORS_TOTAL, count_max // 8))
+            new_rows = neighbors[~self.chosen[neighbors]]
             if int(self.chosen.sum()) - count_before + len(new_rows) > count_max:
                 break
             self.chosen[new_rows] = True
@@ -127,27 +127,27 @@ class _Choice:
         if added_count:
             first_cases = f"the first {plural(case_count, 'anomaly', 'anomalies')}"
             cases_text = "those" if case_count == len(cases) else first_cases
-            self.descriptions.append(f"all {count(added_count)} around {cases_text}")
+            self.descriptions.append(f"all {count(added_count)} near {cases_text}")
 
 
 def choose(
     frame: Frame, cases: Sequence[Sequence[int]], others: Sequence[int] = (), limit: int = LIMIT
 ) -> Sample:
-    """All operations, or about ``limit`` of them.
+    """Choose all operations, or a sample of about ``limit``.
 
     Args:
         frame: the operations.
-        cases: for each anomaly that has a card the rows that the card shows, the most important first.
-        others: further rows that take part in anomalies.
-        limit: how many operations there may be; those on cards are always included.
+        cases: the rows shown on each anomaly card, most important card first.
+        others: other rows that are involved in anomalies.
+        limit: the maximum number of operations. Those on cards are always included.
     """
     total = len(frame)
     if total <= limit:
         return Sample(rows=np.arange(total), is_even_sample=np.zeros(total, np.bool_))
     choice = _Choice(total)
     card_rows = np.unique(np.asarray([row for case in cases for row in case], np.int64))
-    choice.add(card_rows, total, "shown on cards")
-    choice.add_neighbours(frame, cases, limit // 2 - len(card_rows))
+    choice.add(card_rows, total, "shown with the anomalies")
+    choice.add_neighbors(frame, cases, limit // 2 - len(card_rows))
     anomaly_rows = np.unique(np.asarray(others, np.int64))
     choice.add(anomaly_rows, limit // 10, "others involved in an anomaly")
     unsuccessful = np.flatnonzero(frame.outcome != OK)
@@ -155,7 +155,7 @@ def choose(
     slowest = np.argpartition(-frame.latency_ns, limit // _SLOWEST_SHARE)[
         : limit // _SLOWEST_SHARE
     ]
-    choice.add(np.sort(slowest), limit // _SLOWEST_SHARE, "of the slowest")
+    choice.add(np.sort(slowest), limit // _SLOWEST_SHARE, "with the highest latency")
     other_rows = np.flatnonzero(~choice.chosen)
     free_count = max(1, limit - int(choice.chosen.sum()))
     is_even_sample = np.zeros(total, np.bool_)
@@ -171,8 +171,8 @@ def choose(
     )
 
 
-def _neighbours_of(frame: Frame, rows: Sequence[int], total_max: int) -> Ints:
-    reach = min(_NEIGHBOURS_MAX, max(_NEIGHBOURS_MIN, total_max // max(1, len(rows))))
+def _neighbors_of(frame: Frame, rows: Sequence[int], total_max: int) -> Ints:
+    reach = min(_NEIGHBORS_MAX, max(_NEIGHBORS_MIN, total_max // max(1, len(rows))))
     return np.union1d(
         *(frame.rows_near(rows, reach, same_key=same_key) for same_key in (True, False))
     )
@@ -187,7 +187,7 @@ def _evenly_spaced(total: int, count: int) -> Ints:
 
 
 class _TextTable:
-    """A table of distinct texts; small numbers and common words occur very often."""
+    """A table of distinct strings, because small numbers and common words repeat often."""
 
     def __init__(self, length_max: int) -> None:
         self.table: list[str] = []
@@ -205,7 +205,7 @@ class _TextTable:
         return position
 
     def value(self, value: Any) -> int:
-        """Position of a value's JSON text; ``_ABSENT`` for None."""
+        """Return the position of a value's JSON text, or ``_ABSENT`` for None."""
         if value is None:
             return _ABSENT
         # The key includes the type: True == 1 and 1 == 1.0, but their texts differ.
@@ -221,7 +221,7 @@ class _TextTable:
         return position
 
     def error(self, error: str | None) -> int:
-        """Position of an error's text, which is shown without quotes."""
+        """Return the position of an error message, which is shown without quotes."""
         if error is None:
             return _ABSENT
         short_error = cut(error, max(self._name_max, self._length_max))
@@ -231,7 +231,7 @@ class _TextTable:
         return position
 
     def column(self, name_indexes: Ints, names: list[str]) -> list[int]:
-        """Positions of the texts of a column that holds indexes into ``names``."""
+        """Convert a column of indexes into ``names`` to positions in this table."""
         unique_indexes, inverse = np.unique(name_indexes, return_inverse=True)
         positions = [
             self.text(cut(names[index], self._name_max)) if index >= 0 else _ABSENT
@@ -244,23 +244,23 @@ class _TextTable:
 def pack(
     frame: Frame, workers: Ints, choice: Callable[[int], Sample], budget: int
 ) -> tuple[str, Sample]:
-    """The operations of a page as base64 text of at most ``budget`` bytes, and the chosen sample.
+    """Encode operations as at most ``budget`` bytes of base64, and return it with the sample.
 
-    Values are cut until they fit.  When they become too short to distinguish, the sample is made
-    smaller.
+    Values are truncated until they fit. Once they would be too short to tell apart, the sample is
+    reduced instead.
 
     Args:
         frame: all operations.
-        workers: the worker of each row of the frame.
-        choice: returns a sample of at most so many operations.
-        budget: bytes of base64 text.
+        workers: the worker of each row in the frame.
+        choice: returns a sample of at most the given number of operations.
+        budget: the maximum length of the base64 text.
     """
     limit = LIMIT
     sample = choice(limit)
     rows = max(1, len(sample.rows))
     length = max(_FIRST_VALUE_MAX, min(VALUE_MAX, _TEXT_BUDGET // (2 * rows)))
     subsample = _subsample(sample)
-    # A subsample shows how much the text will shrink, at a fraction of the cost.
+    # Estimate the size from a subsample, which is much cheaper than encoding everything.
     scale = rows / max(1, len(subsample.rows)) / _CLEARLY_TOO_LARGE
     while (
         length > _LEAST_VALUE_MAX
@@ -290,7 +290,7 @@ def _subsample(sample: Sample) -> Sample:
 
 
 def _columns_text(frame: Frame, sample: Sample, workers: Ints, length: int) -> str:
-    """The encoded columns of the sample's operations, with values of at most ``length`` bytes."""
+    """Encode the sample's columns, with values truncated to ``length`` bytes."""
     rows = sample.rows
     texts = _TextTable(length)
     pairs = [frame.events_of(row) for row in rows.tolist()]

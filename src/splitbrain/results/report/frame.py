@@ -1,8 +1,8 @@
-"""All operations of a history as numpy columns, so that a million of them can be counted quickly.
+"""The operations of a history as numpy columns, for fast statistics over millions of them.
 
-The charts need times and outcomes of every operation, but the page's tables need only a few hundred
-complete operations.  So a ``Frame`` has one row in numpy columns for each client operation, and
-creates an ``Interval``, an invocation with its completion, only on access:
+The charts need the time and outcome of every operation, but the tables need only a few hundred
+complete operations. A ``Frame`` therefore has one row per client operation, and creates an
+``Interval`` (an invocation with its completion) only on access:
 
     >>> from splitbrain.history.history import History
     >>> frame = frame_of(History([Op(time_ns=5, process=0, type="invoke", f="read", key="x"),
@@ -10,7 +10,7 @@ creates an ``Interval``, an invocation with its completion, only on access:
     >>> len(frame), frame.latency_ns.tolist(), frame[0].outcome, frame.keys
     (1, [4], 'ok', ['x'])
 
-A truncated history, or a part of one, may hold a completion without its invocation.  It becomes an
+A truncated or partial history may contain a completion without its invocation. This becomes an
 interval of length zero, so that no evidence is lost.
 """
 
@@ -34,7 +34,7 @@ OK, FAIL, INFO = 0, 1, 2
 OUTCOMES = ("ok", "fail", "info")
 _CODES = {"invoke": -1, "ok": OK, "fail": FAIL, "info": INFO}
 _EVENT_NS = 1_000_000_000
-"""A history without times is drawn as if each event took a second."""
+"""A history without timestamps is drawn as if each event took one second."""
 
 
 class Interval(msgspec.Struct, frozen=True, gc=False):
@@ -45,7 +45,7 @@ class Interval(msgspec.Struct, frozen=True, gc=False):
 
     @property
     def outcome(self) -> str:
-        """ok, fail or info; an operation without completion is info."""
+        """``ok``, ``fail`` or ``info``. An operation that never completed is ``info``."""
         return self.end.type if self.end is not None else "info"
 
     @property
@@ -53,11 +53,11 @@ class Interval(msgspec.Struct, frozen=True, gc=False):
         return self.begin.time_ns
 
     def until_ns(self, horizon_ns: int) -> int:
-        """When it was completed; ``horizon_ns`` if it never was."""
+        """Return the completion time, or ``horizon_ns`` if the operation never completed."""
         return self.end.time_ns if self.end is not None else max(horizon_ns, self.begin.time_ns)
 
     def could_act_until_ns(self, horizon_ns: int) -> int:
-        """Until when it may take effect: an info may do so at any later time."""
+        """Return the last time it may take effect, which is ``horizon_ns`` if it is indeterminate."""
         return horizon_ns if self.outcome == "info" else self.until_ns(horizon_ns)
 
     @property
@@ -75,19 +75,20 @@ class Interval(msgspec.Struct, frozen=True, gc=False):
 
 
 class Frame(Sequence[Interval]):
-    """Client operations in order of invocation.
+    """Client operations in order of invocation, with one array element per operation.
 
     Attributes:
-        begin: position in the history of its first event.
-        end: position of its completion, -1 if it has none; ``begin`` for a lone completion.
-        start_ns: when it was invoked.
-        latency_ns: nanoseconds until its completion; -1 if it has none.
-        outcome: OK, FAIL or INFO; one without completion is INFO.
-        process: its process.
-        f: index in ``functions``; -1 is none, also in the next two.
-        key: index in ``keys``.
-        node: index in ``nodes``.
-        timeless: the history has no times; then each event takes a second.
+        begin: the position of the first event in the history.
+        end: the position of the completion. It is -1 if there is none, and equal to ``begin`` for a
+            completion without an invocation.
+        start_ns: the invocation time.
+        latency_ns: the time until the completion, or -1 if there is none.
+        outcome: ``OK``, ``FAIL`` or ``INFO``. An operation that never completed is ``INFO``.
+        process: the process number.
+        f: an index into ``functions``, or -1 for none.
+        key: an index into ``keys``, or -1 for none.
+        node: an index into ``nodes``, or -1 for none.
+        timeless: whether the history has no timestamps, in which case each event takes one second.
     """
 
     def __init__(self, events: Sequence[Op]) -> None:
@@ -141,7 +142,7 @@ class Frame(Sequence[Interval]):
         return (self[row] for row in range(len(self)))
 
     def events_of(self, row: int) -> tuple[Op, Op | None]:
-        """Its events, unchanged."""
+        """Return the original invocation and completion of a row."""
         last = int(self.end[row])
         return self._events[int(self.begin[row])], self._events[last] if last >= 0 else None
 
@@ -151,16 +152,16 @@ class Frame(Sequence[Interval]):
         )
 
     def stop_ns(self, horizon_ns: int) -> Ints:
-        """When each operation was completed; an open one ends at ``horizon_ns``, or at its start."""
+        """Return the completion times. Open operations end at ``horizon_ns``, or start if later."""
         open_until = np.maximum(self.start_ns, horizon_ns)
         return np.where(self.end >= 0, self.start_ns + self.latency_ns, open_until)
 
     def workers(self, concurrency: int, horizon_ns: int) -> Ints:
-        """The timeline's row of each operation: its worker, if the number of workers is known.
+        """Return the timeline row of each operation, which is its worker if ``concurrency`` is known.
 
-        After an info, a worker's process number grows by the concurrency.  If that is unknown,
-        processes share a row if one begins after the other has ended, so that a history with many
-        crashed processes still fits a page.
+        After an indeterminate operation, a worker's process number increases by the concurrency. If
+        the concurrency is unknown, processes that do not overlap in time share a row, so that a
+        history with many crashed processes still fits on a page.
         """
         if concurrency > 0:
             return self.process % concurrency
@@ -182,7 +183,7 @@ class Frame(Sequence[Interval]):
         return rows[inverse]
 
     def rows_of(self, indexes: Iterable[int]) -> list[int]:
-        """The rows of the operations with these events, each once; unknown events are ignored."""
+        """Return the distinct rows that contain these events. Unknown events are ignored."""
         if self._row_by_event is None:
             self._row_by_event = np.full(len(self._events), -1, np.int64)
             self._row_by_event[self.begin] = np.arange(len(self))
@@ -202,25 +203,25 @@ class Frame(Sequence[Interval]):
         return list(dict.fromkeys(rows[rows >= 0].tolist()))
 
     def failure_codes(self) -> list[str]:
-        """The error code of each FAIL, in order: the text before the colon."""
+        """Return the error code (the text before the colon) of each failed operation, in order."""
         events = self._events
         ends = self.end[self.outcome == FAIL].tolist()
         return [(events[last].error or "").partition(":")[0] for last in ends]
 
     def rows_near(self, rows: Sequence[int], each_side: int, *, same_key: bool) -> Ints:
-        """At most ``each_side`` neighbours on either side of each row, with any key or with its key."""
+        """Return up to ``each_side`` neighbors on each side of each row, optionally on its key only."""
         chosen = np.asarray(rows, np.int64)
         if not same_key:
             return members_near(chosen, np.arange(len(self)), each_side)
-        neighbours = [np.empty(0, np.int64)]
+        neighbors = [np.empty(0, np.int64)]
         for key in np.unique(self.key[chosen]):
             line = np.flatnonzero(self.key == key)
-            neighbours.append(members_near(chosen[self.key[chosen] == key], line, each_side))
-        return np.unique(np.concatenate(neighbours))
+            neighbors.append(members_near(chosen[self.key[chosen] == key], line, each_side))
+        return np.unique(np.concatenate(neighbors))
 
 
 def members_near(chosen: Ints, line: Ints, each_side: int) -> Ints:
-    """Members of the ascending ``line`` that are at most ``each_side`` positions from a chosen one."""
+    """Return the elements of the sorted ``line`` within ``each_side`` positions of a chosen one."""
     positions = np.searchsorted(line, chosen)
     changes = np.zeros(len(line) + 1, np.int64)
     np.add.at(changes, np.maximum(positions - each_side, 0), 1)
@@ -229,7 +230,7 @@ def members_near(chosen: Ints, line: Ints, each_side: int) -> Ints:
 
 
 def _name_codes(names: Iterable[Any]) -> tuple[Ints, list[str]]:
-    """A code for each name, -1 for None, and the names; different types get different codes."""
+    """Encode names as integers (-1 for None). Equal values of different types get distinct codes."""
     texts: list[str] = []
     codes: dict[Any, int] = {None: -1}
     column = []
@@ -249,14 +250,16 @@ def _name_codes(names: Iterable[Any]) -> tuple[Ints, list[str]]:
 def _text(name: Any) -> str:
     try:
         return key_text(name)
-    except (RecursionError, ValueError):  # nested too deep, or a number of too many digits
+    # Nested too deeply, or an integer with too many digits
+    except (RecursionError, ValueError):
         return key_text(abbreviate(name, NAME_MAX))
 
 
 def _pair_events(events: Sequence[Op]) -> tuple[Ints, Ints]:
-    """Positions of invocations, and of their completions (-1: none); a lone completion is in both.
+    """Return the positions of the invocations, and of their completions (-1 if there is none).
 
-    Within one process, an invocation belongs to the completion right after it.
+    Within a process, an invocation is paired with the completion that directly follows it. A
+    completion without an invocation appears in both arrays.
     """
     count = len(events)
     process = np.fromiter((op.process for op in events), np.int64, count)

@@ -1,12 +1,12 @@
 """Charts of operations: throughput, latency, availability, and the timeline by worker.
 
-Throughput, percentiles and availability cover every operation of the run, even those that the page does
-not hold.
+Throughput, percentiles and availability cover every operation of the run, even those that are not
+embedded in the page.
 
-In the charts of single operations, several may fall on one pixel.  Each small cell then has one mark,
-for the operation with the worst outcome: a success may be hidden behind a failure, but never a failure
-behind a success.  If a chart would still have too many marks, its cells are larger.  When the reader
-zooms in, the page's script redraws these charts from the operations that the page holds.
+In the charts of individual operations, several operations may fall on one pixel. Each small cell
+then gets one mark, for the operation with the worst outcome, so a failure is never hidden behind a
+success. If a chart would still have too many marks, its cells are enlarged. When the reader zooms
+in, the script redraws these charts from the embedded operations.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ PERCENTILES = (("p50", 50.0), ("p95", 95.0), ("p99", 99.0), ("max", 100.0))
 def rate_strip(
     frame: Frame, bands: Sequence[Application], horizon_ns: int, height: float = 120
 ) -> Strip | None:
-    """Completions per second by outcome, as steps; operations without a completion are not counted."""
+    """Chart completions per second by outcome. Operations that never completed are ignored."""
     if not len(frame) or horizon_ns <= 0:
         return None
     bins = Bins(horizon_ns, _BINS)
@@ -68,7 +68,7 @@ def completions_strip(
     invoked: int,
     height: float = 120,
 ) -> Strip:
-    """The same from counts: ``completed`` has for each outcome the number of operations in each bin."""
+    """Chart throughput from counts. ``completed`` has the count in each bin for each outcome."""
     rates = [counted * (1e9 / bins.step_ns) for counted in completed]
     peak = max(float(rate.max()) for rate in rates)
     tick = nice_step(max(peak, 1e-9) / 4)
@@ -85,9 +85,9 @@ def completions_strip(
     labels = [Label(count(t), height - t * scale) for t in (tick * i for i in range(ticks + 1))]
     return Strip(
         name="rate",
-        title=f"Operations per second (each step {span(bins.step_ns)})",
-        summary=f"at most {count(round(float(rates[OK].max()), 1))} ok; on average "
-        f"{count(round(invoked / (horizon_ns / 1e9), 1))} invoked",
+        title=f"Operations per second ({span(bins.step_ns)} intervals)",
+        summary=f"peak {count(round(float(rates[OK].max()), 1))} successful per second; average "
+        f"{count(round(invoked / (horizon_ns / 1e9), 1))} invoked per second",
         height=height,
         svg=svg_markup([
             *backdrop(bands, horizon_ns, height),
@@ -102,11 +102,10 @@ def completions_strip(
 def percentile_strip(
     frame: Frame, bands: Sequence[Application], horizon_ns: int, height: float = 112
 ) -> Strip | None:
-    """p50, p95, p99 and maximum of the latencies in each bin, whatever the outcome.
+    """Chart the p50, p95, p99 and maximum latency in each bin.
 
-    Callers wait for a timeout, too, so all outcomes count.  The bins are as short as the number of
-    operations
-    allows: some forty in each.
+    All outcomes count, because callers also wait for timeouts. Bins are as short as possible while
+    holding about 40 operations each.
     """
     completed_rows = np.flatnonzero((frame.end >= 0) & (frame.end != frame.begin))
     if len(completed_rows) < 2 or horizon_ns <= 0:
@@ -147,7 +146,7 @@ def quantiles_strip(
     horizon_ns: int,
     height: float = 112,
 ) -> Strip:
-    """The same from percentiles in ns, by name: of each bin, and of the whole run."""
+    """Chart latency from precomputed percentiles in ns, for each bin and for the whole run."""
     axis = LogAxis(np.asarray(extremes_ns), height)
     labels = axis.labels()
     elements = [
@@ -164,9 +163,9 @@ def quantiles_strip(
         )
     return Strip(
         name="percentiles",
-        title="Latency: p50 \u2501, p95 \u254d, p99 \u2505, longest \u2500 "
-        f"(each step {span(bins.step_ns)})",
-        summary="all outcomes; whole run "
+        title=f"Latency: p50 \u2501, p95 \u254d, p99 \u2505, max \u2500 ({span(bins.step_ns)} "
+        "intervals)",
+        summary="including failed operations; whole run: "
         + ", ".join(f"{name} {span(ns)}" for name, ns in run_quantiles.items()),
         height=height,
         svg=svg_markup(elements),
@@ -181,7 +180,7 @@ def _rank(first: int, stop: int, share: float) -> int:
 
 
 class Gap(NamedTuple):
-    """A period without any success."""
+    """A period without a successful operation."""
 
     start_ns: int
     end_ns: int
@@ -192,10 +191,10 @@ class Gap(NamedTuple):
 
 
 def gaps_of(frame: Frame, horizon_ns: int) -> list[Gap]:
-    """Periods in which operations were in progress and none succeeded, longest first.
+    """Return the periods in which no operation succeeded, longest first.
 
     A gap lasts from one success to the next, between the first invocation and the last event of any
-    operation.  Gaps of a length that is normal in this run are left out.
+    operation. Gaps whose length is normal for this run are omitted.
     """
     stops = frame.start_ns + np.maximum(frame.latency_ns, 0)
     first, last = int(frame.start_ns.min()), int(stops.max())
@@ -214,11 +213,11 @@ def gaps_of(frame: Frame, horizon_ns: int) -> list[Gap]:
 def availability_strip(
     frame: Frame, answers: Collection[str], nodes: Sequence[str], horizon_ns: int
 ) -> Strip | None:
-    """A lane for the whole system with its gaps, and one for each node.
+    """Chart availability, with one lane for the whole system and its gaps, and one per node.
 
-    The height of a lane shows the share of operations that were answered, by their start times; if
-    none began, nothing is drawn.  An operation is answered if it was ok, or failed with one of the
-    error codes in ``answers``, which the workload expects.
+    The height of a lane is the fraction of operations that were served, by invocation time. Nothing
+    is drawn where no operation was invoked. An operation was served if it succeeded, or failed with
+    one of the error codes in ``answers``, which the workload expects.
     """
     if not len(frame) or horizon_ns <= 0:
         return None
@@ -234,7 +233,7 @@ def availability_strip(
     masks = [all_rows, *(None if code is None else frame.node == code for code in node_codes)]
     return Strip(
         name="availability",
-        title=f"Share of operations answered, by node (each step {span(bins.step_ns)})",
+        title=f"Availability: fraction of operations served, by node ({span(bins.step_ns)} intervals)",
         summary=_gaps_summary(gaps),
         height=len(masks) * ROW,
         svg=svg_markup(
@@ -252,16 +251,18 @@ def availability_strip(
 
 def _gaps_summary(gaps: Sequence[Gap]) -> str:
     if not gaps:
-        return "no unusually long time without a success"
+        return "no outages"
+    if len(gaps) == 1:
+        return f"no operation succeeded for {span(gaps[0].length_ns)} from {clock(gaps[0].start_ns)}"
     return (
-        f"longest time without a success {span(gaps[0].length_ns)}, from "
-        f"{clock(gaps[0].start_ns)}; {plural(len(gaps), 'such time')}, "
-        f"{span(sum(gap.length_ns for gap in gaps))} in all"
+        f"{plural(len(gaps), 'outage')} with no successful operation, "
+        f"{span(sum(gap.length_ns for gap in gaps))} in total; the longest lasted "
+        f"{span(gaps[0].length_ns)} from {clock(gaps[0].start_ns)}"
     )
 
 
 def _share_path(starts_ns: Ints, is_answered: Mask, top: float, bins: Bins) -> str:
-    """The filled area of one lane, and the background of the times in which operations began."""
+    """Draw the filled area of a lane, over a background where operations were invoked."""
     attempted, answered = bins.counts_of(starts_ns), bins.counts_of(starts_ns[is_answered])
     base, fill_px = top + ROW - 2, ROW - 5
     shares = zip(attempted.tolist(), answered.tolist(), strict=True)
@@ -273,7 +274,7 @@ def _share_path(starts_ns: Ints, is_answered: Mask, top: float, bins: Bins) -> s
     )
 
 
-# --- charts of single operations ------------------------------------------------------------------
+# --- charts of individual operations --------------------------------------------------------------
 
 
 _FUNCTIONS_MAX = 5
@@ -338,7 +339,7 @@ def latency_strips(
 def _coarsen(
     thin_out: Callable[[int], list[Ints]], marks_max: int = _MARKS_MAX
 ) -> tuple[list[Ints], int]:
-    """The indexes to draw with the smallest cells that give at most ``marks_max``, and their scale."""
+    """Find the smallest cell scale with at most ``marks_max`` marks. Return the marks and scale."""
     for scale in _CELL_SCALES:
         indexes = thin_out(scale)
         if sum(map(len, indexes)) <= marks_max:
@@ -347,7 +348,7 @@ def _coarsen(
 
 
 def _thin_out(frame: Frame, rows: Ints, horizon_ns: int, scale: int, lanes: Ints) -> Ints:
-    """Indexes into ``rows`` of the marks to draw: of each cell the first with the worst outcome."""
+    """Pick the first operation with the worst outcome in each cell, as indexes into ``rows``."""
     column_ns = max(1.0, horizon_ns / _COLUMNS) * scale
     cells = lanes * 4096 + (frame.start_ns[rows] / column_ns).astype(np.int64)
     order = np.lexsort((np.arange(len(cells)), -frame.outcome[rows], cells))
@@ -360,7 +361,7 @@ def _dots(frame: Frame, rows: Ints, y: Sequence[float]) -> list[str]:
     times = (frame.start_ns[rows] / 1e6).tolist()
     marks = [f"M{number(x)} {v:.1f}h0" for x, v in zip(times, y, strict=True)]
     paths = _paths("dots", frame.outcome[rows].tolist(), marks)
-    # Dots of info get a core on top, which makes them rings.
+    # Draw a core on top of indeterminate operations, which turns their dots into rings.
     return [*paths, paths[INFO].replace("info", "info core", 1)]
 
 
@@ -382,14 +383,14 @@ def timeline_strip(
     horizon_ns: int,
     suspects: Sequence[int] = (),
 ) -> Strip | None:
-    """A lane for each worker with its operations from invocation to completion.
+    """Chart each worker's operations in a lane, from invocation to completion.
 
     Args:
         frame: the operations.
-        workers: the worker of each.
-        bands: faults, drawn behind.
-        horizon_ns: end of the axis.
-        suspects: rows of operations that take part in an anomaly.
+        workers: the worker of each operation.
+        bands: the faults, which are drawn in the background.
+        horizon_ns: the end of the time axis.
+        suspects: the rows of operations that are involved in an anomaly.
     """
     if not len(frame) or horizon_ns <= 0:
         return None
@@ -421,12 +422,12 @@ def timeline_strip(
     ends = zip((stops[suspect_rows] / 1e6).tolist(), lanes[suspect_rows].tolist(), strict=True)
     marks = "".join(f"M{number(x)} {heights[lane]}h0" for x, lane in ends)
     drawn_clause = (
-        f"; the first {count(lanes_drawn)} are drawn" if lanes_drawn < len(names) else ""
+        f"; only the first {count(lanes_drawn)} are shown" if lanes_drawn < len(names) else ""
     )
     return Strip(
         name="timeline",
         title="Operations by worker",
-        summary=f"{plural(len(frame), 'operation')} of {plural(len(names), 'worker')}{drawn_clause}",
+        summary=f"{plural(len(names), 'worker')}{drawn_clause}",
         height=lanes_drawn * LANE,
         svg=svg_markup([
             *backdrop(bands, horizon_ns, lanes_drawn * LANE),

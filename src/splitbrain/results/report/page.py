@@ -1,7 +1,7 @@
-"""The input of a report, and data that several parts of its page need, computed once.
+"""The input of a report, and derived data that several parts of the page share.
 
-``Page.make_part`` makes each part of the page separately.  If one fails, a line on the page says so;
-the verdict is part of the input, and is always printed.
+``Page.make_part`` builds each part of the page separately. If one fails, the page reports the error
+in its place. The verdict is part of the input, so it is always shown.
 """
 
 from __future__ import annotations
@@ -35,13 +35,13 @@ from splitbrain.results.verdict_text import with_witness_text
 T = TypeVar("T")
 
 EXPLAINED_MAX = 500
-"""How many anomalies the reader can step through; the first of them have cards."""
+"""The maximum number of anomalies that the reader can step through. The first have cards."""
 
 EVIDENCE_MAX = 60
-"""How many operations of one anomaly are shown individually."""
+"""The maximum number of operations shown for one anomaly."""
 
 BANDS_MAX = 400
-"""How many faults are drawn."""
+"""The maximum number of faults drawn in the charts."""
 
 _FACT_MAX = 8_000
 _STEP_EVIDENCE_MAX = 8
@@ -54,27 +54,31 @@ _SECOND_NS = 1_000_000_000
 class ReportData(msgspec.Struct, frozen=True, kw_only=True):
     """The input of ``build_report``.
 
-    Any field may be missing or empty; then the page says so, and still opens: a report is needed most
-    when a run went wrong.
+    Every field except ``result`` may be missing or empty. The page then notes what is missing and
+    still opens, because a report is needed most when a run went wrong.
 
     Attributes:
-        result: the verdict; parts of a composed one by name in ``result.checkers``.
+        result: the verdict, with the results of individual checkers in ``result.checkers``.
         spec: the test, or None for a history file that was only checked.
-        history: every event, in order (a ``History`` is such a sequence).
-        faults: the schedule as it was carried out (``faults.jsonl``), for a history without nemesis
+        history: all events in order, such as a ``History``.
+        faults: the recorded schedule (``faults.jsonl``), used if the history has no nemesis
             operations.
-        events: events that nodes reported: mappings with ``time_ns``, ``node``, ``kind`` (``leader``,
-            ``follower``, ``candidate``, ``start`` ...) and ``term``; see ``roles`` for others.
-        log_tails: node -> the last lines of its log.
-        log_lines: node -> lines of its log around the anomalies, each (time in the test in ns, text).
-        answers: error codes with which a ``fail`` is an answer and no refusal (``cas-mismatch``).
-        replica_nodes: ``System.replica_nodes`` of the tested system, for a run in several sites.
-        notes: what was left out while the run was read.
-        legend: fault (``partition``, or ``start-partition``) -> description.
-        facts: about the run, all optional: ``command`` (to repeat it), ``run`` (its directory),
-            ``cause`` (why the system may show what was found), ``times`` (name -> seconds, such as
-            ``election_timeout``), ``outside`` (names of faults outside the system's fault model),
-            ``host``, ``version``, ``duration_s``, ``started`` ...; others are shown as they are.
+        events: the events that nodes reported, as mappings with ``time_ns``, ``node``, ``kind``
+            (``leader``, ``follower``, ``candidate``, ``start``, ...) and ``term``. See ``roles``
+            for other kinds.
+        log_tails: the last lines of each node's log.
+        log_lines: each node's log lines around the anomalies, as (test time in ns, text).
+        answers: the error codes that are normal responses and not signs of unavailability, such as
+            ``cas-mismatch``.
+        replica_nodes: ``System.replica_nodes`` of the tested system, for a multi-site run.
+        notes: messages about data that was skipped while reading the run.
+        legend: a description of each fault, keyed by a name such as ``partition`` or
+            ``start-partition``.
+        facts: optional information about the run: ``command`` (reproduces it), ``run`` (its
+            directory), ``cause`` (a known reason why the system may have this anomaly), ``times``
+            (durations in seconds, such as ``election_timeout``), ``outside`` (faults outside the
+            system's fault model), ``host``, ``version``, ``duration_s`` and ``started``. Other keys
+            are displayed as they are.
     """
 
     result: Result
@@ -92,21 +96,21 @@ class ReportData(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Page:
-    """A page under construction.  A part that fails is left empty, with a note.
+    """A report under construction. A part that fails is left empty, with a note.
 
     Attributes:
-        problems: parts that could not be made.
-        result: the verdict, with long texts of checkers cut.
-        nodes: the testbed's, if they are known.
+        problems: a message for each part that could not be built.
+        result: the verdict, with long checker texts truncated.
+        nodes: the nodes of the testbed, if they are known.
         findings: the anomalies.
-        card_count: how many of them have cards, the first ones.
-        bands: the faults.
-        drawn_bands: the faults that the charts show.
+        card_count: the number of anomalies that have cards. These are the first ones.
+        bands: the fault intervals.
+        drawn_bands: the fault intervals that the charts show.
         nemesis: the events of the nemesis.
         frame: all client operations.
-        timeless: the history has no times: then the axis counts its events.
-        horizon_ns: where the time axis ends.
-        workers: the timeline's row of each operation of the frame.
+        timeless: whether the history has no timestamps, in which case the axis shows event numbers.
+        horizon_ns: the end of the time axis.
+        workers: the timeline row of each operation in the frame.
     """
 
     def __init__(self, data: ReportData) -> None:
@@ -150,10 +154,10 @@ class Page:
         return op.index * _SECOND_NS if self.timeless else op.time_ns
 
     def make_part(self, name: str, make: Callable[[], T], fallback: Any) -> T:
-        """The result of ``make()``; if it fails, ``fallback``, and a line on the page."""
+        """Return ``make()``. If it raises, record the error for the page and return ``fallback``."""
         try:
             return make()
-        except Exception as error:  # noqa: BLE001 - a picture never costs the verdict
+        except Exception as error:  # noqa: BLE001  # a rendering bug must not hide the verdict
             message = cut(str(error), _STEP_NAME_MAX * 10)
             self.problems.append(
                 f"{name} could not be shown: {type(error).__name__}: {message}"
@@ -161,12 +165,12 @@ class Page:
             return cast(T, fallback)
 
     def anomaly_rows(self) -> list[int]:
-        """Rows of the operations that take part in an anomaly."""
+        """Return the rows of the operations that are involved in an anomaly."""
         indexes = (i for finding in self.findings for i in finding.anomaly.ops)
         return self.frame.rows_of(itertools.islice(indexes, _SUSPECTS_MAX))
 
     def card_rows(self, number: int) -> list[int]:
-        """Rows of the operations that an anomaly's card shows: the first ones, and the culprit."""
+        """Return the rows shown on an anomaly's card: its first operations and the offending one."""
         anomaly = self.findings[number].anomaly
         op = anomaly.blamed
         culprit = self.frame.rows_of([op]) if op in anomaly.ops else []
@@ -174,7 +178,7 @@ class Page:
         return list(dict.fromkeys([*rows, *culprit]))
 
     def anomaly_times(self, limit: int = EXPLAINED_MAX) -> list[tuple[int, str, int]]:
-        """When each anomaly showed, as (number, kind, time)."""
+        """Return when each anomaly was observed, as (number, kind, time)."""
         findings = self.findings[:limit]
         ops = pick(self.data.history, {i for finding in findings for i in finding.anomaly.ops})
         return [
@@ -184,7 +188,7 @@ class Page:
         ]
 
     def anomaly_steps(self) -> list[dict[str, Any]]:
-        """The anomalies for the page's script, with the operations that it marks."""
+        """Return the anomalies for the script, each with the operations to highlight."""
         steps = []
         for number, finding in enumerate(self.findings[:EXPLAINED_MAX], start=1):
             rows = self.card_rows(number - 1)
@@ -203,9 +207,9 @@ class Page:
 
 
 def _shorten_texts(data: ReportData) -> ReportData:
-    """The data with long texts cut, so that no other part of the page has to do that.
+    """Truncate long texts once, so that the parts of the page do not have to.
 
-    Values of operations are cut where they are shown, because their limits differ.
+    Operation values are truncated where they are shown, because each part has its own limit.
     """
     return msgspec.structs.replace(
         data,
@@ -226,7 +230,7 @@ def _shorten_texts(data: ReportData) -> ReportData:
 
 
 def abbreviate_band(band: Application) -> Application:
-    """A fault with long names and parameters cut; the list of cut links stays complete."""
+    """Truncate a fault's long names and parameters, but keep the full list of cut links."""
     links = band.parameters.get("cut")
     parameters = abbreviate(
         {k: v for k, v in band.parameters.items() if k != "cut"}, 2 * NAME_MAX
@@ -244,7 +248,10 @@ def abbreviate_band(band: Application) -> Application:
 
 
 def _choose_drawn(bands: Sequence[Application]) -> Sequence[Application]:
-    """All bands, or the first one of each fault, which determines colours, and the longest others."""
+    """Return all intervals if they fit, or else the first of each fault and the longest others.
+
+    The first interval of each fault is kept because it determines the fault's color.
+    """
     if len(bands) <= BANDS_MAX:
         return bands
     firsts = {bands[index].fault: index for index in reversed(range(len(bands)))}

@@ -1,13 +1,14 @@
-"""Other problems of a run: those of the system under test, and those of the test itself.
+"""Problems other than anomalies, in the system under test and in the test itself.
 
-A reader who sees a hundred timeouts wants to know at once whether the system or the test failed.  So
-there are two lists.  The first is on the **system under test**: failures, operations without an
-answer, and crashed nodes.  The second is on the **harness**: exceptions that a client did not
-classify or that a background task raised, faults that failed, checkers that crashed, reasons why a run
-was no complete test, files that were partly read, and parts of the page that could not be made.
+A reader who sees a hundred timeouts needs to know whether the system or the test is at fault, so
+there are two lists. Problems of the **system under test** are failed and indeterminate operations,
+and crashed nodes. Problems of the **harness** are exceptions that a client did not classify or a
+background task raised, faults that could not be injected, checkers that crashed, reasons why the
+test was incomplete, files that were only partly read, and parts of the page that could not be
+rendered.
 
-Clients report errors by a code in lower case (``timeout``, ``no-leader``).  An error that begins with
-the name of a class is an exception that the client did not expect.
+Clients report expected errors with a lowercase code (``timeout``, ``no-leader``). An error that
+starts with a class name is an exception that the client did not expect.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ from splitbrain.results.bands import Application
 from splitbrain.results.report.frame import OK, OUTCOMES, Frame
 from splitbrain.results.report.page import Page
 from splitbrain.results.report.size_limits import cut
-from splitbrain.results.text import clock, count, plural
+from splitbrain.results.text import clock, count
 from splitbrain.results.verdict_text import REASONS
 
 _CLASS = re.compile(r"^(?:no-client: )?([A-Za-z_][\w.]*\.)?[A-Z]\w*(?::|$)")
@@ -41,14 +42,14 @@ _WORDS_MAX = 2_000
 
 
 class Problem(NamedTuple):
-    """One thing that went wrong.
+    """A problem listed in the report.
 
     Attributes:
         what: a short description.
-        detail: a sentence, or an example.
-        number: how often it happened.
-        op: index of the first operation concerned, if there is one.
-        more: further lines, such as a traceback.
+        detail: a longer description or an example.
+        number: how often it occurred.
+        op: the index of the first affected operation, if any.
+        more: additional lines, such as a traceback.
     """
 
     what: str
@@ -73,7 +74,7 @@ class Failure(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def failures_of(frame: Frame) -> list[Failure]:
-    """Operations that are not ok, by error code, the most common first."""
+    """Group the unsuccessful operations by error code, most common first."""
     rows: dict[tuple[str, int], list[int]] = {}
     for row in np.flatnonzero(frame.outcome != OK).tolist():
         kind = (_error_code(frame.events_of(row)[1]), int(frame.outcome[row]))
@@ -88,8 +89,8 @@ def failures_of(frame: Frame) -> list[Failure]:
 
 def _error_code(end: Op | None) -> str:
     if end is None:
-        return "no completion"
-    error = end.error or "no error given"
+        return "never completed"
+    error = end.error or "no error message"
     part_count = 2 if _CLASS.match(error) and error.startswith("no-client:") else 1
     return cut(":".join(error.split(":")[:part_count]), 80)
 
@@ -117,7 +118,7 @@ def _failure(frame: Frame, code: str, outcome: int, rows: list[int]) -> Failure:
 
 
 def system_problems(findings: Sequence[ReportedAnomaly]) -> list[Problem]:
-    """Crashed nodes; the other problems of the system are in the table of failures."""
+    """List the crashed nodes. Failed operations have their own table."""
     crashes = [anomaly for _, anomaly in findings if anomaly.kind == "node-crash"]
     return [
         Problem(
@@ -130,16 +131,16 @@ def system_problems(findings: Sequence[ReportedAnomaly]) -> list[Problem]:
 
 
 def harness_problems(page: Page, failures: Sequence[Failure]) -> list[Problem]:
-    """Problems of the harness, of plug-ins, and of this page."""
-    unforeseen = "an exception that the client does not classify"
+    """List the problems of the harness, of plugins, and of the report itself."""
+    unforeseen = "the client raised an unexpected exception"
     problems = [
         *(Problem(unforeseen, f.example, f.number, f.first) for f in failures if f.unforeseen),
         *_background_problems(page),
         *_run_problems(page.nemesis),
         *_fault_problems(page.bands),
         *_checker_problems(page.result),
-        *(Problem("partly read", note) for note in page.data.notes),
-        *(Problem("missing from this page", line) for line in page.problems),
+        *(Problem("a file was only partly read", note) for note in page.data.notes),
+        *(Problem("part of this report is missing", line) for line in page.problems),
     ]
     return [
         problem._replace(
@@ -154,13 +155,13 @@ def harness_problems(page: Page, failures: Sequence[Failure]) -> list[Problem]:
 def _background_problems(page: Page) -> list[Problem]:
     counts = Counter(text for _, text in background_exceptions(page.data.events))
     return [
-        Problem("an exception in a background task", text, number)
+        Problem("a background task raised an exception", text, number)
         for text, number in counts.most_common(_EXCEPTIONS_MAX)
     ]
 
 
 def _run_problems(nemesis: Sequence[Op]) -> list[Problem]:
-    """Why the run ended early, according to its nemesis events."""
+    """Find out from the nemesis events why the run ended early."""
     problems = []
     for op in nemesis:
         value = op.value if isinstance(op.value, dict) else {}
@@ -175,7 +176,7 @@ def _run_problems(nemesis: Sequence[Op]) -> list[Problem]:
 
 def _fault_problems(bands: Sequence[Application]) -> list[Problem]:
     problems = [
-        Problem(f"{band.fault} could not be applied", band.error, op=band.ops[0])
+        Problem(f"{band.fault} could not be injected", band.error, op=band.ops[0])
         for band in bands
         if band.error and band.ops
     ]
@@ -186,15 +187,12 @@ def _fault_problems(bands: Sequence[Application]) -> list[Problem]:
         counts = Counter(
             band.fault for band in bands if band.effect == effect and not band.error
         )
-        problems += [
-            Problem(f"{fault} {effect_text}", plural(n, "application"), n)
-            for fault, n in counts.items()
-        ]
+        problems += [Problem(f"{fault} {effect_text}", number=n) for fault, n in counts.items()]
     return problems
 
 
 def _checker_problems(result: Result) -> list[Problem]:
-    """Checkers that crashed or were undecided, and all reasons why the run was no complete test."""
+    """List the checkers that crashed or were undecided, and why the test was incomplete."""
     problems = []
     for name, inner in leaves(result):
         if inner.reason == "checker-crashed":
@@ -203,9 +201,9 @@ def _checker_problems(result: Result) -> list[Problem]:
         elif inner.reason in REASONS and inner.reason != "budget":
             listed = inner.stats.get("problems")
             lines = listed if isinstance(listed, list | tuple) else [inner.summary]
-            problems += [
-                Problem("the run was not a complete test", str(line)) for line in lines
-            ]
+            problems += [Problem("the test was incomplete", str(line)) for line in lines]
         elif inner.verdict == "unknown":
-            problems.append(Problem(f"{name or 'the checker'} is undecided", inner.summary))
+            problems.append(
+                Problem(f"{name or 'the checker'} could not reach a verdict", inner.summary)
+            )
     return problems

@@ -1,14 +1,15 @@
-"""Charts of roles that only one node may hold at a time: leader, lease holder and issuer of timestamps.
+"""Charts of exclusive roles: the leader, the lease holder and the issuer of timestamps.
 
-They are drawn from the events that nodes report in ``events.jsonl``.  No verdict depends on them.
+They are drawn from the events that nodes report in ``events.jsonl``, and do not affect the verdict.
 
-- A change of role has the new role as its ``kind`` (``leader``, ``follower``, ``candidate``), and a
-  ``term``.  Each candidacy is drawn as a tick.
-- ``{"kind": "lease", "left_ms": 600}`` begins or renews a lease, and ``"left_ms": 0`` gives it up.  A
-  lease also ends with its holder's leadership.
+- A role change has the new role as its ``kind`` (``leader``, ``follower``, ``candidate``), and a
+  ``term``. Each candidacy is drawn as a tick.
+- ``{"kind": "lease", "left_ms": 600}`` acquires or renews a lease, and ``"left_ms": 0`` releases
+  it. A lease also ends when its holder loses the leadership.
 - ``{"kind": "timestamp", "ms": 1750000005766}`` samples the physical part of an issued timestamp.
-  ``waited_ms`` is how long the request had waited, because a node may answer requests from before
-  another one took over.  ``ahead_ms`` is how far the timestamp is ahead of the node's own clock.
+  ``waited_ms`` is how long the request had waited, which matters because a node may respond to
+  requests that arrived before another node took over. ``ahead_ms`` is how far the timestamp is
+  ahead of the node's own clock.
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ _HOLDER_EVENTS_MAX = 100
 
 
 class LeaderTerm(NamedTuple):
-    """A node as leader of a term, until it reported another role or was killed."""
+    """A period in which a node was leader, until it reported another role or was killed."""
 
     start_ns: int
     node: str
@@ -57,9 +58,10 @@ _NO_LEADER = frozenset(
 def leader_terms(
     events: Iterable[Mapping[str, Any]], bands: Sequence[Application], horizon_ns: int
 ) -> list[LeaderTerm]:
-    """Which node led which term, and when, as reported by the nodes.
+    """Return the periods of leadership, as reported by the nodes.
 
-    Two may overlap: a leader that was cut off remains leader until it learns of a later term.
+    Periods can overlap, because a partitioned leader remains leader until it learns of a later
+    term.
     """
     kills = [
         (band.start_ns, target, "killed", 0)
@@ -90,7 +92,7 @@ def leader_terms(
 
 
 def _role_events(events: Iterable[Mapping[str, Any]]) -> Iterator[tuple[int, str, str, int]]:
-    """Events of the first shard that have a time and a node, as (time, node, kind, term).
+    """Yield the events of the first shard that have a time and node, as (time, node, kind, term).
 
     The chart has no room for the leaders of other shards.
     """
@@ -112,7 +114,7 @@ def leader_strip(
     horizon_ns: int,
     events: Iterable[Mapping[str, Any]] = (),
 ) -> Strip | None:
-    """A lane for each node with the terms that it led, and a tick for each of its candidacies."""
+    """Draw a lane for each node with its terms as leader, and a tick for each candidacy."""
     if not terms:
         return None
     rows = [*nodes, *sorted({leader.node for leader in terms} - set(nodes))][:_ROWS_MAX]
@@ -136,12 +138,14 @@ def leader_strip(
     ]
     elements.append(f'<path class="votes" d="{"".join(elections[:_VOTES_MAX])}"/>')
     term_count = plural(len({leader.term for leader in terms}), "term")
-    drawn_clause = f"; the {_TERMS_MAX} longest are drawn" if len(terms) > _TERMS_MAX else ""
+    drawn_clause = (
+        f"; only the {_TERMS_MAX} longest are shown" if len(terms) > _TERMS_MAX else ""
+    )
     return Strip(
         name="leaders",
-        title="Leader and term (ticks: elections started)",
-        summary=f"{term_count}, as reported by the nodes; last leader "
-        f"{visible(terms[-1].node)} from {clock(terms[-1].start_ns)}{drawn_clause}",
+        title="Leaders (a tick marks the start of an election)",
+        summary=f"{term_count}, as reported by the nodes; the last leader was "
+        f"{visible(terms[-1].node)}, from {clock(terms[-1].start_ns)}{drawn_clause}",
         height=len(rows) * ROW,
         svg=svg_markup(elements),
         gutter=[Label(visible(node), i * ROW) for i, node in enumerate(rows)],
@@ -169,7 +173,7 @@ class Overlap(NamedTuple):
 
 
 class HolderEvent(NamedTuple):
-    """An event of the holder; its text may extend to ``until_ns``."""
+    """An event in a holder's lane. Its label may extend to ``until_ns``."""
 
     time_ns: int
     until_ns: int
@@ -180,7 +184,7 @@ class HolderEvent(NamedTuple):
 def reports_of(
     events: Iterable[Mapping[str, Any]], kind: str, figure: str
 ) -> list[tuple[int, str, float, Mapping[str, Any]]]:
-    """Time, node, figure, and all fields of the events of a kind that have these, in order."""
+    """Return (time, node, figure, event) for the complete events of one kind, in order."""
     reports = []
     for event in events:
         time_ns, node, value = event.get("time_ns"), event.get("node"), event.get(figure)
@@ -195,7 +199,7 @@ def reports_of(
 
 
 def overlaps(holdings: Sequence[Holding]) -> list[Overlap]:
-    """Where tenures of two nodes overlap; the earliest first.
+    """Return the periods in which two nodes held the role, earliest first.
 
     >>> overlaps([Holding(0, 1000, "n1"), Holding(900, 1500, "n2"), Holding(1500, 1600, "n1")])
     [Overlap(begin_ns=900, end_ns=1000, nodes=('n1', 'n2'))]
@@ -228,7 +232,7 @@ def holder_strip(
     bands: Sequence[Application],
     horizon_ns: int,
 ) -> Strip:
-    """``strip`` with a lane for each node that held the role; overlaps are hatched."""
+    """Add a lane to ``strip`` for each node that held the role. Overlaps are hatched."""
     holders = {holding.node for holding in holdings}
     rows = [*(node for node in nodes if node in holders), *sorted(holders - set(nodes))]
     top = {node: row * ROW for row, node in enumerate(rows[:_ROWS_MAX])}
@@ -243,7 +247,7 @@ def holder_strip(
                 f'width="{number(width)}" height="{ROW - 6}"/>'
             )
     labels = [
-        Label("two at once", top[node], ms(overlap.begin_ns), ms(overlap.end_ns), kind="gap")
+        Label("overlap", top[node], ms(overlap.begin_ns), ms(overlap.end_ns), kind="gap")
         for overlap in overlaps(holdings)[:_OVERLAPS_MAX]
         for node in overlap.nodes
         if node in top
@@ -269,7 +273,7 @@ def holder_strip(
 def leases_of(
     events: Iterable[Mapping[str, Any]], terms: Sequence[LeaderTerm]
 ) -> list[Holding]:
-    """Who held the lease, and when; a lease that is renewed in time continues.
+    """Return the periods in which each node held the lease. A timely renewal extends a period.
 
     >>> event = {"kind": "lease", "left_ms": 600}
     >>> leases_of([{"time_ns": 0, "node": "n1", **event},
@@ -294,7 +298,7 @@ def leases_of(
 
 
 def _ended_with_term(holding: Holding, terms: Sequence[LeaderTerm]) -> Holding:
-    """The lease, cut at the end of the term in which it began, if that is known."""
+    """Cut a lease off at the end of the term in which it began, if that is known."""
     ends = (
         term.end_ns
         for term in terms
@@ -309,12 +313,12 @@ def lease_strip(
     bands: Sequence[Application],
     horizon_ns: int,
 ) -> Strip | None:
-    """A lane for each node that had a lease; overlaps are hatched."""
+    """Draw a lane for each node that held a lease. Overlaps are hatched."""
     if not leases:
         return None
     strip = Strip(
         name="leases",
-        title="Leases, by which a leader reads alone",
+        title="Leader leases (for reads without a quorum)",
         summary=_lease_summary(leases),
         height=0,
         svg=svg_markup(()),
@@ -325,12 +329,12 @@ def lease_strip(
 def _lease_summary(leases: Sequence[Holding]) -> str:
     double_leases = overlaps(leases)
     if not double_leases:
-        return f"{plural(len(leases), 'lease')}, as reported by the nodes; never two at once"
+        return f"{plural(len(leases), 'lease')}, as reported by the nodes; none overlapped"
     first, second = map(visible, double_leases[0].nodes)
     length_ns = sum(overlap.end_ns - overlap.begin_ns for overlap in double_leases)
     return (
-        f"two nodes had a lease at once: {first} and {second} from {clock(double_leases[0].begin_ns)}; "
-        f"{plural(len(double_leases), 'such time')}, {span(length_ns)} in all"
+        f"{first} and {second} both held a lease at {clock(double_leases[0].begin_ns)}; "
+        f"{plural(len(double_leases), 'overlap')}, {span(length_ns)} in total"
     )
 
 
@@ -338,7 +342,7 @@ def _lease_summary(leases: Sequence[Holding]) -> str:
 
 
 _PAUSE_NS = 500_000_000
-"""If a node issues none for longer, its holding period ends."""
+"""A node stops being the issuer once it has issued no timestamp for this long."""
 _JUMP_MS = 500.0
 _BEHIND_MS = 100.0
 
@@ -371,7 +375,7 @@ def _figure(event: Mapping[str, Any], name: str) -> float:
 
 
 def issuers_of(timestamps: Sequence[Timestamp]) -> list[Holding]:
-    """Which nodes issued timestamps, and when."""
+    """Return the periods in which each node issued timestamps."""
     open_holdings: dict[str, Holding] = {}
     holdings = []
     for timestamp in timestamps:
@@ -388,7 +392,7 @@ def issuers_of(timestamps: Sequence[Timestamp]) -> list[Holding]:
 
 
 def holder_events_of(timestamps: Sequence[Timestamp], horizon_ns: int) -> list[HolderEvent]:
-    """When timestamps went back, jumped ahead, or began to run ahead of the node's clock."""
+    """Find where timestamps went backward, jumped forward, or got ahead of the node's clock."""
     events: list[tuple[int, str, str]] = []
     highest: Timestamp | None = None
     nodes_behind: set[str] = set()
@@ -403,7 +407,7 @@ def holder_events_of(timestamps: Sequence[Timestamp], horizon_ns: int) -> list[H
             nodes_behind.discard(timestamp.node)
         elif timestamp.node not in nodes_behind:
             nodes_behind.add(timestamp.node)
-            text = text or f"its clock is {span(timestamp.ahead_ms * 1e6)} behind"
+            text = text or f"node clock {span(timestamp.ahead_ms * 1e6)} behind"
         if text:
             events.append((timestamp.time_ns, timestamp.node, text))
         if highest is None or timestamp.ms >= highest.ms:
@@ -421,13 +425,13 @@ def timestamp_strip(
     bands: Sequence[Application],
     horizon_ns: int,
 ) -> Strip | None:
-    """A lane for each node that issued timestamps; overlaps are hatched."""
+    """Draw a lane for each node that issued timestamps. Overlaps are hatched."""
     if not timestamps:
         return None
     issuers, events = issuers_of(timestamps), holder_events_of(timestamps, horizon_ns)
     strip = Strip(
         name="timestamps",
-        title="Who gives timestamps",
+        title="Timestamp issuers",
         summary=_timestamp_summary(issuers, events),
         height=0,
         svg=svg_markup(()),
@@ -437,12 +441,17 @@ def timestamp_strip(
 
 def _timestamp_summary(issuers: Sequence[Holding], events: Sequence[HolderEvent]) -> str:
     names = list(dict.fromkeys(visible(issuer.node) for issuer in issuers))
-    parts = [f"{and_list(names[:5])}{' and others' if len(names) > 5 else ''}, as they report"]
+    shown_names = and_list([*names[:5], "others"] if names[5:] else names)
+    parts = [f"{shown_names}, as reported by the nodes"]
     steps_back = [event for event in events if event.text.startswith("back")]
     if steps_back:
         times = plural(len(steps_back), "time")
-        parts.append(f"timestamps went back {times}, first at {clock(steps_back[0].time_ns)}")
+        parts.append(
+            f"timestamps went backward {times}, first at {clock(steps_back[0].time_ns)}"
+        )
     double_issuers = overlaps(issuers)
     if double_issuers:
-        parts.append(f"two nodes gave them at once from {clock(double_issuers[0].begin_ns)}")
+        parts.append(
+            f"two nodes issued timestamps concurrently from {clock(double_issuers[0].begin_ns)}"
+        )
     return "; ".join(parts)

@@ -1,15 +1,16 @@
-"""Limits for the size of a page and of its parts, and functions that shorten longer content.
+"""Size limits for the report and its parts, and functions that truncate content to fit.
 
-A page can be mailed, attached and opened anywhere, because it stays below ``PAGE_MAX`` whatever the
-history.  Every part has a budget; the operations for search come last, and get what the others leave.
-Budgets are in bytes of the page: after escaping, and with symbols for hidden characters.
+A report stays below ``PAGE_MAX`` for any history, so it can be emailed, attached and opened
+anywhere. Every part has a budget. The searchable operations come last and get the remaining space.
+Budgets are measured in bytes of the final page, after escaping and after invisible characters have
+been replaced.
 
     >>> fit(["aaaa", "bbbb", "cccc"], 80)
     (['aaaa', 'bbbb'], 1)
 
-The budget of a value includes everything nested in it, so a list of long texts, or one of 100,000
-small numbers, takes no more of a page than a long text does.  Cut content shows how long it was; the
-history has the full value:
+A value's budget includes everything nested in it, so a list of 100,000 small numbers takes no more
+space than one long string. Truncated content states its original length, and the history still has
+the full value:
 
     >>> cut("x" * 2_000_000, 30)
     'xxxxxxxxxxxxxxx\u2026 (2,000,000 characters)'
@@ -18,8 +19,8 @@ history has the full value:
     >>> abbreviate({"a": 1}, 40)
     {'a': 1}
 
-If nothing is cut, the same object is returned, so that ``abbreviate(v) is v`` means that it is
-complete.
+If nothing is truncated, the same object is returned, so ``abbreviate(v) is v`` tests whether ``v``
+fits.
 """
 
 from __future__ import annotations
@@ -38,52 +39,52 @@ from splitbrain.results.text import count, visible
 T = TypeVar("T")
 
 PAGE_MAX = 4_900_000
-"""Bytes of a page."""
+"""The maximum size of a report in bytes."""
 CARDS_BUDGET = 1_800_000
-"""Bytes of all cards together."""
+"""The budget in bytes for all anomaly cards together."""
 PART_MAX = 250_000
-"""Bytes of one table or list."""
+"""The budget in bytes for one table or list."""
 PACKED_MIN = 500_000
-"""Bytes reserved for the packed operations; cards are made smaller if necessary."""
+"""Bytes reserved for the packed operations. Cards are shortened if necessary."""
 VALUE_MAX = 4_000
-"""Bytes of an operation's value in full length."""
+"""The budget in bytes for an operation's expanded value."""
 NAME_MAX = 200
-"""Bytes of a key, or of the name of a node or function."""
+"""The budget in bytes for a key, a node name or a function name."""
 MESSAGE_MAX = 300
-"""Bytes of a log line on a card, and of an event of a node."""
+"""The budget in bytes for a log line or node event on a card."""
 
 _SENTENCE_MAX = 4_000
 _STATS_MAX = 20_000
 _MARKUP_BYTES = 30
-"""The markup around one text."""
+"""The estimated size of the markup around one string."""
 _QUOTE_BYTES = 10
-"""The two escaped quotes around a text in a list."""
+"""The size of the two escaped quotes around a string in a list."""
 _SEPARATOR_BYTES = 2
 
 _PLAIN = re.compile("[ !#$%(-;=?-~]*")
 _CONTAINERS = (list, dict, tuple, set, frozenset, Mapping)
 _DEPTH_MAX = 12
 _BUDGET_MIN = 24
-"""With a smaller budget, items are not shown, but counted."""
+"""With less budget than this left, items are only counted."""
 _SHARES_MAX = 20
-"""The budget is divided among at most so many items; later ones get what these leave."""
+"""A budget is divided among at most this many items. Later items get what is left over."""
 _BITS_MAX = 1_024
 
 
 class CardLimits(msgspec.Struct, frozen=True, kw_only=True):
-    """Limits for the content of one card.
+    """Limits on the content of one card. Sizes are in bytes.
 
     Attributes:
-        rows: number of operations in the table.
-        value: bytes of one value in a row, when the reader opens it.
-        short: bytes of one value before that, and of other short texts.
-        title: bytes of a value in a tooltip of the picture.
-        sentence: bytes of the explanation.
-        copy: characters of one copy.
-        copied: bytes of one value in a copy.
-        data: bytes of the data that the checker recorded.
-        neighbours: number of operations drawn on either side of each row.
-        messages: number of log lines and events of nodes.
+        rows: the number of operations in the table.
+        value: the size of a value in a row, when the reader expands it.
+        short: the size of a collapsed value, and of other short texts.
+        title: the size of a value in a tooltip of the diagram.
+        sentence: the size of the explanation.
+        copy: the length of each copyable text, in characters.
+        copied: the size of one value in a copyable text.
+        data: the size of the data that the checker recorded.
+        neighbours: the number of operations drawn on each side of each row.
+        messages: the number of log lines and node events.
     """
 
     rows: int
@@ -111,18 +112,18 @@ BARE = CardLimits(
     neighbours=1, messages=6,
 )  # fmt: skip
 LEVELS = (FULL, LEAN, BARE)
-"""A card that is too large for its share of the budget is made again with the next limits."""
+"""A card that exceeds its part of the budget is rebuilt with the next set of limits."""
 
 
 def size_of(text: str) -> int:
-    """Bytes of ``text`` in a page."""
+    """Return the size of ``text`` in the page, in bytes."""
     if _PLAIN.fullmatch(text):
         return len(text)
     return len(str(escape(visible(text))).encode("utf-8", "backslashreplace"))
 
 
 def page_size(item: Any) -> int:
-    """The approximate number of bytes of ``item`` on a page: its texts, and the markup around each."""
+    """Estimate the size of ``item`` in the page, including the markup around its strings."""
     if isinstance(item, Markup):
         return len(item.encode())
     if isinstance(item, str):
@@ -138,7 +139,7 @@ def page_size(item: Any) -> int:
 
 
 def fit(items: Iterable[T], budget: int = PART_MAX) -> tuple[list[T], int]:
-    """The first ``items`` that fit into ``budget``, and how many do not."""
+    """Return the first ``items`` that fit in ``budget``, and the number that do not."""
     fitting: list[T] = []
     left_out = 0
     for item in items:
@@ -151,13 +152,13 @@ def fit(items: Iterable[T], budget: int = PART_MAX) -> tuple[list[T], int]:
 
 
 def last_lines(lines: Sequence[str], budget: int) -> tuple[list[str], int]:
-    """The last ``lines`` that fit into ``budget``, and how many come before them."""
+    """Return the last ``lines`` that fit in ``budget``, and the number of earlier lines."""
     fitting, left_out = fit(reversed(lines), budget)
     return fitting[::-1], left_out
 
 
 def cut(text: str, budget: int, unit: str = "characters", length: int | None = None) -> str:
-    """``text`` if it fits; else its beginning, followed by its length (or by ``length``)."""
+    """Return ``text`` if it fits, or else its start followed by its length (or by ``length``)."""
     if len(text) <= budget and (len(text) * 12 <= budget or size_of(text) <= budget):
         return text
     length_text = f"\u2026 ({count(len(text) if length is None else length)} {unit})"
@@ -169,15 +170,16 @@ def cut(text: str, budget: int, unit: str = "characters", length: int | None = N
 
 
 def abbreviate(value: Any, budget: int = VALUE_MAX) -> Any:
-    """``value`` in at most about ``budget`` bytes, including everything nested in it.
+    """Truncate ``value``, including everything nested in it, to about ``budget`` bytes.
 
-    Content that is nested too deeply is replaced.  If nothing is cut, the same object is returned.
+    Content that is nested too deeply is replaced. If nothing is truncated, the same object is
+    returned.
     """
     return _abbreviate(value, budget, _DEPTH_MAX)[0]
 
 
 def fits(value: Any, budget: int = VALUE_MAX) -> bool:
-    """Whether ``abbreviate`` would cut nothing."""
+    """Whether ``abbreviate`` would leave the value unchanged."""
     return value is None or _size(value, budget, _DEPTH_MAX) <= budget
 
 
@@ -194,7 +196,7 @@ def _abbreviate(value: Any, budget: int, depth: int) -> tuple[Any, int]:
     elif isinstance(value, str):
         text = cut(value, budget)
     elif depth <= 0:
-        text = "\u2026 (nested deeper)"
+        text = "\u2026 (nested too deeply)"
     else:
         return _abbreviate_container(value, budget, depth)
     return text, size_of(text) + _QUOTE_BYTES
@@ -208,7 +210,7 @@ def _repr(value: Any) -> str:
 
 
 def _size(value: Any, budget: int, depth: int) -> int:
-    """Bytes of a value; if it exceeds ``budget``, any number above that."""
+    """Return the size of a value in bytes. Counting stops once it exceeds ``budget``."""
     if isinstance(value, str):
         return len(value) if len(value) > budget else size_of(value) + _QUOTE_BYTES
     if isinstance(value, int):
@@ -232,7 +234,7 @@ def _size(value: Any, budget: int, depth: int) -> int:
 
 
 def _abbreviate_container(value: Any, budget: int, depth: int) -> tuple[Any, int]:
-    """A list or mapping whose items share the budget; those that do not fit are counted."""
+    """Truncate a list or mapping. Its items share the budget, and the excess is counted."""
     is_mapping = isinstance(value, Mapping)
     items: dict[Any, Any] = {}
     total, is_unchanged = _SEPARATOR_BYTES, True
@@ -248,7 +250,7 @@ def _abbreviate_container(value: Any, budget: int, depth: int) -> tuple[Any, int
             if is_mapping
             else (name, -_SEPARATOR_BYTES)
         )
-        if short_name in items:  # two long names may begin alike
+        if short_name in items:  # two long names may have the same prefix
             short_name = f"{short_name} {len(items) + 1}"
         items[short_name], item_size = _abbreviate(item, share, depth - 1)
         is_unchanged = is_unchanged and short_name is name and items[short_name] is item
@@ -266,7 +268,7 @@ def _abbreviate_container(value: Any, budget: int, depth: int) -> tuple[Any, int
 
 
 def abbreviate_op(op: Op, budget: int = VALUE_MAX) -> Op:
-    """``op`` with long names and values cut; the same object if nothing is cut."""
+    """Truncate the long names and values of ``op``, or return it unchanged if it fits."""
     name_max = min(budget, NAME_MAX)
     short_fields = {
         "f": cut(op.f, name_max),
@@ -285,7 +287,7 @@ def abbreviate_op(op: Op, budget: int = VALUE_MAX) -> Op:
 
 
 def abbreviate_result(result: Result) -> Result:
-    """``result`` with long texts of checkers cut; its verdicts stay as they are."""
+    """Truncate the long texts in ``result``. Verdicts are not changed."""
     return msgspec.structs.replace(
         result,
         summary=cut(result.summary, _SENTENCE_MAX),
@@ -302,7 +304,7 @@ def abbreviate_result(result: Result) -> Result:
 
 
 def _abbreviate_anomaly(anomaly: Anomaly) -> Anomaly:
-    """Cut the texts of an anomaly; its picture is cut where it is shown."""
+    """Truncate the texts of an anomaly. Its picture is truncated where it is shown."""
     return msgspec.structs.replace(
         anomaly,
         kind=cut(anomaly.kind, NAME_MAX),

@@ -1,10 +1,10 @@
-"""The possible states that a checker recorded for an anomaly, prepared for the template.
+"""Prepares the possible states that a checker recorded for an anomaly, for the template.
 
-For each state that was possible just before the failing call, checkers of linearizability record an
-order that leads to it, and why none of the next calls fits (``checkers.linearizable.states``).  Other
-checkers may give ``states`` as plain text or as ``{"state": ..., "why": ...}``, and ``impossible`` as
-``{"op": index, "state": ..., "why": ...}``.  Data of any other shape is ignored, so that a report can
-always be made.
+For each state that was possible just before the offending operation, linearizability checkers
+record an order that leads to it, and why no operation can come next (see
+``checkers.linearizable.states``). Other checkers can provide ``states`` as plain text or as
+``{"state": ..., "why": ...}``, and ``impossible`` as ``{"op": index, "state": ..., "why": ...}``.
+Data of any other shape is ignored, so that it cannot break the report.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ _TEXT_MAX = 400
 
 
 class Step(msgspec.Struct, frozen=True, kw_only=True):
-    """An operation that might come next, and why it does not fit (or the state that it leads to)."""
+    """A candidate next operation, with the reason it is impossible or the state it leads to."""
 
     op: int | None = None
     what: str = ""
@@ -37,11 +37,11 @@ class State(msgspec.Struct, frozen=True, kw_only=True):
     """A possible state.
 
     Attributes:
-        order: the end of an order that leads to it, as indexes of invocations.
-        earlier: how many invocations come before those.
-        needs: operations of that order that no client knew to have happened.
+        order: the last invocations of an order that leads to this state, as indexes.
+        earlier: the number of invocations that precede those.
+        needs: operations in that order that had not been acknowledged to any client.
         impossible: operations that cannot come next.
-        leads: operations that can, and lead to another state of the list.
+        leads: operations that can come next, but only lead to another listed state.
     """
 
     state: str = ""
@@ -55,16 +55,16 @@ class State(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Reasoning(msgspec.Struct, frozen=True, kw_only=True):
-    """Everything that a card shows of states.
+    """The part of a card that explains why no order is possible.
 
     Attributes:
-        about: a sentence that names the operations considered; may be empty.
-        states: those that were possible.
-        more_states: how many more there are.
-        impossible: steps that belong to no single state.
-        order: an order that explains everything before, if the checker gave only that.
-        line: the order that is drawn: each invocation with the state after it.
-        unstated: why no states are listed, if that is known.
+        about: a sentence that states which operations were considered; may be empty.
+        states: the possible states.
+        more_states: the number of states that are not listed.
+        impossible: impossible steps that do not belong to a particular state.
+        order: an order that explains all earlier operations, if the checker provided only that.
+        line: the order that is drawn, as pairs of an invocation and the state after it.
+        unstated: the reason why no states are listed, if it is known.
     """
 
     about: str = ""
@@ -86,7 +86,7 @@ class Reasoning(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def as_list(value: Any) -> list[Any]:
-    """The items of a list; none if it is something else."""
+    """Return the items of a sequence, or an empty list for any other value."""
     return list(value) if isinstance(value, Sequence) and not isinstance(value, str) else []
 
 
@@ -99,13 +99,13 @@ def _as_indexes(value: Any) -> tuple[int, ...]:
 
 
 def _text(value: Any) -> str:
-    """Text as it is, and any other value as JSON."""
+    """Return a string as it is and any other value as JSON, truncated."""
     text = value if isinstance(value, str) else value_text(abbreviate(value, _TEXT_MAX))
     return cut(text, _TEXT_MAX)
 
 
 def _state_text(item: Mapping[str, Any]) -> str:
-    """The state of an item, whose state is a value."""
+    """Format an item's ``state`` as JSON."""
     return _text(value_text(abbreviate(item["state"], _TEXT_MAX))) if "state" in item else ""
 
 
@@ -127,7 +127,7 @@ def _state(item: Any) -> State:
     if not isinstance(item, Mapping):
         return State(state=cut(key_text(abbreviate(item, _TEXT_MAX)), _TEXT_MAX))
     steps = _steps(item.get("next"))
-    is_text = "next" in item  # from checkers.linearizable, where states are text
+    is_text = "next" in item  # checkers.linearizable records states as text
     return State(
         state=_text(item.get("state", "")) if is_text else _state_text(item),
         why=_text(item.get("why", "")),
@@ -141,7 +141,7 @@ def _state(item: Any) -> State:
 
 
 def drawn_order(data: Mapping[str, Any]) -> tuple[tuple[int, str], ...]:
-    """The order to be drawn, each invocation with the state after it."""
+    """Return the order to draw, as pairs of an invocation and the state after it."""
     pairs = [item for item in as_list(data.get("order")) if len(as_list(item)) == 2]
     return tuple((op, _text(state)) for op, state in pairs[-_ORDER_MAX:] if isinstance(op, int))
 
@@ -149,14 +149,20 @@ def drawn_order(data: Mapping[str, Any]) -> tuple[tuple[int, str], ...]:
 def _scope_text(data: Mapping[str, Any]) -> str:
     call_count, left_out = (_as_int(data.get(name)) for name in ("calls", "left_out"))
     if data.get("scope") == "few":
-        return f"Considering only the {plural(call_count, 'operation')} involved."
+        return (
+            f"This considers only the {plural(call_count, 'operation')} involved in the "
+            "anomaly."
+        )
     if data.get("scope") != "whole":
         return ""
     observations = plural(left_out, "earlier observation")
     exception_clause = (
-        f", except {observations} that no order explains either" if left_out else ""
+        f", except for {observations} that could not be explained either" if left_out else ""
     )
-    return f"Considering all {plural(call_count, 'operation')} on this object so far{exception_clause}."
+    return (
+        f"This considers all {plural(call_count, 'operation')} on this object up to that "
+        f"point{exception_clause}."
+    )
 
 
 def reasoning_of(data: Mapping[str, Any]) -> Reasoning:

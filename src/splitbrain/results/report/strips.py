@@ -1,9 +1,9 @@
-"""Strips: charts that share a time axis, one below the other, and functions to draw them.
+"""Strips are stacked charts that share a time axis. This module has the drawing helpers.
 
-A strip is a gutter with labels, and an SVG with milliseconds of the test as its x coordinate, drawn
-with ``preserveAspectRatio="none"`` and strokes that do not scale.  To zoom, the page's script only
-changes the view box; without a script the drawing shows the whole run.  Text is HTML beside or over
-the SVG, so that it is never stretched.
+A strip consists of a gutter with labels, and an SVG whose x coordinate is test time in
+milliseconds. The SVG uses ``preserveAspectRatio="none"`` and non-scaling strokes, so the script can
+zoom by changing only the view box. Without the script, it shows the whole run. Text is HTML placed
+beside or over the SVG, so that it is never stretched.
 
 >>> ticks_s(60.0, 6)
 [0.0, 10.0, 20.0, 30.0, 40.0, 50.0, 60.0]
@@ -39,12 +39,13 @@ ROW = 20
 
 
 class Label(msgspec.Struct, frozen=True):
-    """Text over a strip: in the gutter at ``top`` pixels, or in the plot from ``start`` to ``stop`` ms.
+    """A label in the gutter at ``top`` pixels, or in the plot from ``start`` to ``stop`` ms.
 
     Attributes:
-        link: makes it a link to that anchor of the page.
-        kind: ``span`` covers a period, and is hidden if that is too short on the screen; ``at`` marks a
-            moment; ``proof`` marks one and is placed before it; ``gap`` is a hatched period.
+        link: an anchor in the page that the label links to.
+        kind: ``span`` covers a period and is hidden if the period is too narrow on screen. ``at``
+            marks a point in time. ``proof`` also marks a point in time, but is placed before it.
+            ``gap`` is a hatched period.
     """
 
     text: str
@@ -57,17 +58,16 @@ class Label(msgspec.Struct, frozen=True):
 
 
 class Strip(msgspec.Struct, frozen=True, kw_only=True):
-    """One chart of the shared axis.
+    """One chart on the shared time axis.
 
     Attributes:
-        name: id in the page: ``faults``, ``leaders``, ``rate``, ``latency-0`` ...
-        title: what it shows.
-        summary: its content in words, for readers who cannot see the picture.
-        height: pixels.
-        svg: content of its SVG.
-        gutter: labels left of it.
-        labels: labels over it.
-        attributes: further attributes for the page's script.
+        name: its ID in the page, such as ``faults``, ``leaders``, ``rate`` or ``latency-0``.
+        summary: a description of its content, also used by screen readers.
+        height: the height in pixels.
+        svg: the content of its SVG element.
+        gutter: the labels to its left.
+        labels: the labels drawn over it.
+        attributes: data attributes for the script.
     """
 
     name: str
@@ -84,7 +84,7 @@ class Strip(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def nice_step(least: float) -> float:
-    """The smallest product of 1, 2 or 5 and a power of ten that is not below ``least``."""
+    """Round ``least`` up to 1, 2 or 5 times a power of ten."""
     if least <= 0 or not math.isfinite(least):
         return 1.0
     power = 10.0 ** math.floor(math.log10(least))
@@ -98,12 +98,12 @@ def ticks_s(length_s: float, count: int) -> list[float]:
 
 
 def ms(time_ns: int) -> float:
-    """Nanoseconds as milliseconds, the unit of the charts."""
+    """Convert nanoseconds to milliseconds, the unit of the charts."""
     return time_ns / 1e6
 
 
 def number(value: float) -> str:
-    """A coordinate with at most three decimals."""
+    """Format a coordinate with at most three decimals."""
     text = f"{value:.3f}"
     return text.rstrip("0").rstrip(".") if "." in text else text
 
@@ -123,7 +123,7 @@ class LogAxis:
         self.height = height
 
     def heights(self, latencies_ns: Ints) -> Floats:
-        """Pixels from the top."""
+        """Convert latencies to pixels from the top."""
         position = (np.log10(np.maximum(1.0, latencies_ns / 1e3)) - self.low) / (
             self.high - self.low
         )
@@ -153,20 +153,20 @@ class Bins:
         self.edges = [ms(min(horizon_ns, end)) for end in ends]
 
     def indexes_of(self, moments_ns: Ints) -> Ints:
-        """The index of each moment's bin; moments outside belong to the nearest bin."""
+        """Return the bin of each time. Times out of range go to the nearest bin."""
         return np.clip(moments_ns // self.step_ns, 0, self.count - 1)
 
     def counts_of(self, moments_ns: Ints) -> Ints:
-        """How many of the moments are in each bin."""
+        """Count the times in each bin."""
         return np.bincount(self.indexes_of(moments_ns), minlength=self.count).astype(np.int64)
 
 
 def steps_path(
     heights: Sequence[float | None], edges: Sequence[float], base: float | None
 ) -> str:
-    """A line of steps as an SVG path; None and heights equal to ``base`` are not drawn.
+    """Return a step line as an SVG path. Heights that are None or equal to ``base`` are skipped.
 
-    Otherwise several lines on the base would hide each other.
+    Otherwise, several lines on the baseline would hide each other.
     """
     parts: list[str] = []
     last: float | None = None
@@ -189,7 +189,7 @@ def steps_path(
 
 
 def svg_markup(parts: Iterable[str]) -> Markup:
-    """SVG of numbers and constants only, which needs no escaping."""
+    """Join SVG fragments that contain only numbers and constants, and so need no escaping."""
     return Markup("".join(parts))  # noqa: S704 - see above
 
 
@@ -202,22 +202,22 @@ def grid(heights: Iterable[float], horizon_ns: int) -> list[str]:
 
 
 def fault_names(bands: Iterable[Application]) -> tuple[str, ...]:
-    """The faults of a run in order of first use; the index of a fault determines its colour."""
+    """Return the fault names in order of first use. A fault's index determines its color."""
     return tuple(dict.fromkeys(band.fault for band in bands))
 
 
 def backdrop(bands: Sequence[Application], horizon_ns: int, height: float) -> list[str]:
-    """The shaded bands behind a chart."""
+    """Shade the fault intervals behind a chart."""
     names = fault_names(bands)
     elements = []
     for band in bands:
-        colour, start = f"f{names.index(band.fault) % 8}", number(ms(band.start_ns))
+        color, start = f"f{names.index(band.fault) % 8}", number(ms(band.start_ns))
         width = ms(band.until_ns(horizon_ns)) - ms(band.start_ns)
         if width <= 0 or band.single:
-            elements.append(f'<path class="moment {colour}" d="M{start} 0V{number(height)}"/>')
+            elements.append(f'<path class="moment {color}" d="M{start} 0V{number(height)}"/>')
         else:
             size = f'width="{number(width)}" height="{number(height)}"'
-            elements.append(f'<rect class="band {colour}" x="{start}" {size}/>')
+            elements.append(f'<rect class="band {color}" x="{start}" {size}/>')
     return elements
 
 
@@ -227,9 +227,9 @@ _MARK_ROWS_MAX = 6
 
 
 def anomaly_strip(moments: Sequence[tuple[int, str, int]], horizon_ns: int) -> Strip | None:
-    """A mark for each anomaly at its last operation; ``moments``: (number of its card, kind, time).
+    """Mark when each anomaly was observed. ``moments`` holds (card number, kind, time).
 
-    Marks that would overlap are in separate rows; if all rows are occupied, a mark has no text.
+    Marks that would overlap go in separate rows. If all rows are taken, a mark has no text.
     """
     if not moments:
         return None
@@ -250,10 +250,10 @@ def anomaly_strip(moments: Sequence[tuple[int, str, int]], horizon_ns: int) -> S
 
 
 _EFFECTS = {
-    "effective": ("\u2713", "effect observed"),
-    "no-effect": ("\u2715", "no effect observed"),
+    "effective": ("\u2713", "confirmed effective"),
+    "no-effect": ("\u2715", "had no effect"),
     "masked": ("\u25d0", "masked by another fault"),
-    "unproven": ("?", "effect not confirmed"),
+    "unproven": ("?", "not confirmed"),
 }
 _LANES_MAX = 4
 _LABEL_MAX = 120
@@ -262,10 +262,10 @@ _LABEL_MAX = 120
 def fault_strip(
     bands: Sequence[Application], horizon_ns: int, total: int | None = None
 ) -> Strip | None:
-    """Lanes for each kind of fault: which nodes it hit, and a tick when its effect was observed.
+    """Draw lanes for each kind of fault, with its targets and a tick where it was probed.
 
-    Overlapping applications are in separate lanes; those without an effect are hollow.  ``total``:
-    how many applications there were, if ``bands`` are only some of them.
+    Overlapping injections go in separate lanes, and those without an effect are hollow. ``total``
+    is the number of injections if ``bands`` holds only some of them.
     """
     if not bands:
         return None
@@ -289,17 +289,19 @@ def fault_strip(
         elements.append(f'<path class="seen" d="M{number(applied)} {top + 3}v{ROW - 6}"/>')
     effects = [band.effect for band in bands]
     effect_texts = [
-        f"{effects.count(effect)} {mark} {meaning}" + " at the tick" * (effect == "effective")
+        f"{effects.count(effect)} {meaning} ({mark})"
         for effect, (mark, meaning) in _EFFECTS.items()
         if effect in ("effective", *effects)
     ]
     longest_clause = (
-        f"; these, the longest, of {count(total)}" if total and total > len(bands) else ""
+        f"; only the longest of {count(total)} are shown"
+        if total and total > len(bands)
+        else ""
     )
     return Strip(
         name="faults",
-        title="Faults, and the nodes they hit",
-        summary=f"{plural(len(bands), 'application')}, {', '.join(effect_texts)}{longest_clause}",
+        title="Faults and affected nodes",
+        summary=f"{plural(len(bands), 'fault')} injected: {', '.join(effect_texts)}{longest_clause}",
         height=height * ROW,
         svg=svg_markup(elements),
         gutter=[
@@ -312,7 +314,7 @@ def fault_strip(
 def _stack_lanes(
     bands: Sequence[Application], names: Sequence[str], horizon_ns: int
 ) -> tuple[list[int], list[int], int]:
-    """A lane for each band, the first lane of each name, and how many lanes there are."""
+    """Return the lane of each interval, the first lane of each name, and the number of lanes."""
     inner_lanes: list[int] = []
     lane_ends: dict[str, list[int]] = {name: [] for name in names}
     for band in bands:

@@ -1,6 +1,6 @@
-"""The tables of the page: faults, checkers, sites, and figures of any kind.
+"""The tables of the report: faults, checkers, sites and arbitrary statistics.
 
-Many rows are mappings, whose keys the templates use.
+Many rows are mappings whose keys the templates use.
 """
 
 from __future__ import annotations
@@ -31,19 +31,19 @@ from splitbrain.results.report.size_limits import NAME_MAX, abbreviate, cut, fit
 from splitbrain.results.report.strips import fault_names
 from splitbrain.results.stored_result import SHARD_FIELD, Calls, Shard, shards_of, sites_of
 from splitbrain.results.text import clock, count, key_text, plural, span, value_text
-from splitbrain.results.verdict_text import REASONS
+from splitbrain.results.verdict_text import REASONS, advice_for
 
 Fields = dict[str, Any]
 Pairs = list[tuple[str, str]]
 
 _LABELS = {
-    "answered_outside_bands": "answered while no fault was active",
-    "answered_share": "share answered while no fault was active",
-    "asked_outside_bands": "operations while no fault was active",
-    "leader_cut_off": "leader cut off from the majority",
-    "leader_hits": "leader killed, paused or powered off",
-    "no_effect": "no effect shown",
-    "rate_outside_bands": "successes per second while no fault was active",
+    "answered_outside_bands": "operations served while no fault was active",
+    "answered_share": "availability while no fault was active",
+    "asked_outside_bands": "operations invoked while no fault was active",
+    "leader_cut_off": "times the leader was partitioned from the majority",
+    "leader_hits": "times the leader was killed, paused or powered off",
+    "no_effect": "no confirmed effect",
+    "rate_outside_bands": "throughput (ops/s) while no fault was active",
     "seconds_outside_bands": "seconds without an active fault",
 }
 _TILES = (
@@ -60,14 +60,14 @@ _COMMAND_MAX = 4_000
 
 
 class Figures(NamedTuple):
-    """A mapping of any shape for readers: single figures, and a table for each mapping of rows."""
+    """Statistics prepared for display: single values, and a table for each nested mapping."""
 
     rows: Sequence[tuple[str, str]] = ()
     matrices: Sequence[tuple[str, Sequence[str], Sequence[Sequence[str]]]] = ()
 
 
 def label(name: Any) -> str:
-    """A figure's name in words, its unit in brackets: ``time_limit_s`` is "time limit (s)"."""
+    """Convert a field name to a label. For example, ``time_limit_s`` becomes "time limit (s)"."""
     text = cut(key_text(abbreviate(name, NAME_MAX)), NAME_MAX)
     stem, _, unit = text.rpartition("_")
     if stem and unit in _UNITS:
@@ -91,7 +91,7 @@ def _figure(name: str, value: Any, budget: int = _VALUE_MAX) -> str:
 
 
 def figures(stats: Mapping[str, Any]) -> Figures:
-    """``stats`` with each mapping of mappings as a table, and other mappings flattened."""
+    """Convert each mapping of mappings in ``stats`` to a table, and flatten other mappings."""
     rows: Pairs = []
     matrices = []
     for name, value in islice(stats.items(), _ROWS_MAX):
@@ -112,7 +112,7 @@ def _more_rows(more: int) -> Pairs:
 def _matrix(
     name: str, value: Mapping[Any, Mapping[Any, Any]]
 ) -> tuple[str, Sequence[str], Sequence[Sequence[str]]]:
-    """A table with the first rows and columns."""
+    """Build a table, limited to the first rows and columns."""
     shown_rows = list(islice(value.items(), _ROWS_MAX))
     columns = list(dict.fromkeys(key_text(c) for _, row in shown_rows for c in row))[
         :_COLUMNS_MAX
@@ -135,10 +135,10 @@ def _stats_of(result: Result, checker: str) -> Mapping[str, Any]:
 
 
 def tiles(result: Result, bands: Sequence[Application], terms: Sequence[LeaderTerm]) -> Pairs:
-    """The figures that show how thorough a test was, for the top of the page."""
+    """Return the figures that show how thorough the test was, for the top of the fault section."""
     elections = {"elections": len({term.term for term in terms})} if terms else {}
     stats = {**elections, **result.stats, **_stats_of(result, "earned")}
-    rows = [("faults applied", count(len(bands)))] if bands else []
+    rows = [("faults injected", count(len(bands)))] if bands else []
     return rows + [
         (label(name), _figure(name, stats[name]))
         for name in _TILES
@@ -149,7 +149,7 @@ def tiles(result: Result, bands: Sequence[Application], terms: Sequence[LeaderTe
 def fault_counts(
     result: Result, bands: Sequence[Application], legend: Mapping[str, str]
 ) -> list[Fields]:
-    """Applications by fault: as the checker ``earned`` counted them, else counted here."""
+    """Count the injections of each fault, using the counts of the ``earned`` checker if present."""
     names = fault_names(bands)
     counts = _stats_of(result, "earned").get("faults")
     counts = counts if isinstance(counts, Mapping) else {}
@@ -166,8 +166,8 @@ def fault_counts(
             numbers = {name: earned_count.get(name) for name in fault_count}
             fault_count = {name: n if isinstance(n, int) else 0 for name, n in numbers.items()}
         description = legend.get(f"start-{fault}") or legend.get(fault) or ""
-        colour = names.index(fault) % 8 if fault in names else 7
-        rows.append({"fault": fault, "colour": colour, "words": description, **fault_count})
+        color = names.index(fault) % 8 if fault in names else 7
+        rows.append({"fault": fault, "color": color, "words": description, **fault_count})
     return rows
 
 
@@ -180,13 +180,13 @@ def _proof_row(item: Mapping[str, Any]) -> tuple[str, str, str]:
         key_text(abbreviate(item.get(name, ""), _CELL_MAX)) for name in ("target", "observed")
     )
     target, observed = texts
-    return target, effect or "not observed", observed
+    return target, effect or "not confirmed", observed
 
 
 def fault_rows(
     bands: Sequence[Application], history: Sequence[Op], nodes: Sequence[str] = ()
 ) -> list[Fields]:
-    """Every application, with its observations, and how soon a client succeeded after its heal."""
+    """Return a row per injection, with its proof of effect and the recovery time after its heal."""
     names = fault_names(bands)
     heal_times = [band.end_ns for band in bands if band.end_ns is not None and not band.single]
     success_by_heal = dict(zip(heal_times, first_success_ns(history, heal_times), strict=True))
@@ -197,9 +197,9 @@ def fault_rows(
         rows.append(
             {
                 "fault": band.fault,
-                "colour": names.index(band.fault) % 8,
+                "color": names.index(band.fault) % 8,
                 "start": clock(start_ns),
-                "end": "at once" if band.single else clock(end_ns) if end_ns else "never",
+                "end": "instantaneous" if band.single else clock(end_ns) if end_ns else "never",
                 "held": "" if band.single or end_ns is None else span(end_ns - start_ns),
                 "what": cut(describe(band, nodes), _VALUE_MAX),
                 "parameters": cut(describe_parameters(band, cut=False), _VALUE_MAX),
@@ -213,7 +213,7 @@ def fault_rows(
 
 
 def checker_rows(result: Result) -> list[Fields]:
-    """Every checker of a composed result; the result itself if it is not composed."""
+    """Return a row for each checker of a composed result, or one row for a simple result."""
     return [
         {
             "name": cut(name or "checker", NAME_MAX),
@@ -232,15 +232,15 @@ def checker_rows(result: Result) -> list[Fields]:
 
 
 def _first_lines(lines: Sequence[str]) -> list[str]:
-    """The first lines of a checker's list, and a line that says how many more there are."""
+    """Return the lines that fit, followed by a line that counts the rest."""
     fitting, left_out = fit(lines, _LINES_BUDGET)
     return (
-        [*fitting, f"\u2026 ({count(left_out)} more, in result.json)"] if left_out else fitting
+        [*fitting, f"\u2026 ({count(left_out)} more in result.json)"] if left_out else fitting
     )
 
 
-def undecided_reasons(result: Result) -> list[Fields]:
-    """Why the verdict is unknown: a reason for each checker that could not decide."""
+def undecided_reasons(result: Result, spec: TestSpec | None = None) -> list[Fields]:
+    """Explain an unknown verdict, with a reason for each checker that could not decide."""
     reasons = []
     for name, inner in leaves(result) if result.verdict == "unknown" else ():
         if inner.verdict == "unknown":
@@ -256,6 +256,7 @@ def undecided_reasons(result: Result) -> list[Fields]:
                     "reason": (inner.reason or "undecided").replace("-", " "),
                     "meaning": REASONS.get(inner.reason or "", ""),
                     "summary": inner.summary,
+                    "advice": advice_for(inner, spec),
                     "more": _first_lines(
                         [
                             *(cut(problem, _COMMAND_MAX) for problem in further_problems),
@@ -278,7 +279,7 @@ def spec_rows(spec: TestSpec | None) -> Pairs:
         elif name == "schedule":
             rows += [(name, f"{len(value)} faults at fixed times")] if value else []
         elif name == "left_out":
-            rows += [(f"left out: {f}", count(n)) for f, n in left_out_counts(value).items()]
+            rows += [(f"skipped: {f}", count(n)) for f, n in left_out_counts(value).items()]
         elif name == "nemesis_interval_s" and value is None:
             rows.append((label(name), "5 election timeouts"))
         elif isinstance(value, tuple):
@@ -299,7 +300,7 @@ def time_rows(facts: Mapping[str, Any]) -> Pairs:
 
 
 def fact_rows(facts: Mapping[str, Any], handled: Iterable[str]) -> Pairs:
-    """Facts about the run that are nowhere else on the page."""
+    """Return the facts about the run that are not shown elsewhere on the page."""
     shown_elsewhere = set(handled)
     remaining = figures(
         {name: value for name, value in facts.items() if name not in shown_elsewhere}
@@ -320,7 +321,7 @@ _LEADERS_MAX = 5
 
 
 def sites_section(data: ReportData) -> Mapping[str, Any] | None:
-    """The template's data; None for a run without sites."""
+    """Return the template context for the sites section, or None for a run without sites."""
     spec = data.spec
     if spec is None or not spec.topology:
         return None
@@ -359,14 +360,14 @@ def sites_section(data: ReportData) -> Mapping[str, Any] | None:
 
 
 def _latency_text(calls: Calls | None) -> str:
-    """p50 and p99 as text; empty if nothing succeeded."""
+    """Format p50 and p99, or return an empty string if no operation succeeded."""
     if calls is None or calls.p50_ms is None or calls.p99_ms is None:
         return ""
     return f"{span(calls.p50_ms * 1e6)} / {span(calls.p99_ms * 1e6)}"
 
 
 def _shard_row(spec: TestSpec, names: Sequence[str], shard: Shard) -> Mapping[str, Any]:
-    """The nodes with a replica at each site, and whether each of them leads."""
+    """Build a shard's row: its replicas at each site, and which of them is the leader."""
     leader_texts = [
         f"{cut(leader.node, NAME_MAX)} from {clock(int(leader.at_s * 1e9))}"
         for leader in shard.leaders

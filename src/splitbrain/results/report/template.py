@@ -1,7 +1,8 @@
-"""The basis of all pages: templates, escaping, styles and scripts.
+"""Templates, escaping, styles and scripts shared by all pages.
 
-A page allows only its own script, by its hash.  In every text that a template prints, hidden characters
-become visible symbols; then it is escaped.
+A page's content security policy allows only its own script, identified by its hash. In all text
+that a template prints, invisible characters are replaced with visible symbols before the text is
+escaped.
 
     >>> environment().from_string("{{ text }}").render(text="<b>")
     '&lt;b&gt;'
@@ -21,9 +22,8 @@ from typing import Any
 import jinja2
 from markupsafe import Markup
 
-from splitbrain.results.report.advice import advice_for
 from splitbrain.results.report.strips import number
-from splitbrain.results.text import count, plural, visible, without_verdict
+from splitbrain.results.text import count, plural, split_details, visible, without_verdict
 
 _HERE = "splitbrain.results.report"
 _TONES = {
@@ -33,17 +33,17 @@ _TONES = {
 
 
 def resource(name: str, package: str = _HERE) -> str:
-    """The text of a style or script, which is among the templates of ``package``."""
+    """Read a stylesheet or script from the ``templates`` directory of ``package``."""
     return resources.files(package).joinpath("templates", name).read_text(encoding="utf-8")
 
 
 def script_hash(script: str) -> str:
-    """SHA-256 of a script in base64, as in a content security policy."""
+    """Return the base64 SHA-256 of a script, as a content security policy expects it."""
     return base64.b64encode(hashlib.sha256(script.encode()).digest()).decode()
 
 
 def page_assets(style: str, script: str = "") -> dict[str, str]:
-    """The variables by which a template includes a style and a script, and allows the script."""
+    """Return the template variables that embed a stylesheet and a script, and allow the script."""
     return {
         "style": Markup(style),  # noqa: S704 - our own files
         "script": Markup(script),  # noqa: S704 - our own file
@@ -52,7 +52,7 @@ def page_assets(style: str, script: str = "") -> dict[str, str]:
 
 
 def tone_of(verdict: str) -> str:
-    """The CSS class that gives a verdict its colour: ``valid``, ``invalid`` or ``unknown``.
+    """Return the CSS class that colors a verdict: ``valid``, ``invalid`` or ``unknown``.
 
     >>> tone_of("passed"), tone_of("invalid"), tone_of("skipped")
     ('valid', 'invalid', 'unknown')
@@ -69,7 +69,7 @@ def _make_visible(value: Any) -> Any:
 
 @cache
 def environment() -> jinja2.Environment:
-    """The report's templates and filters; other pages add their own."""
+    """Return the environment with the report's templates and filters. Other pages extend it."""
     templates = jinja2.Environment(
         loader=jinja2.PackageLoader(_HERE),
         autoescape=True,
@@ -85,7 +85,7 @@ def environment() -> jinja2.Environment:
     templates.filters["without_verdict"] = without_verdict
     templates.filters["seconds"] = lambda time_ns: f"{time_ns / 1e9:,.3f} s"
     templates.globals["plural"] = plural
-    templates.globals["advice_for"] = advice_for
+    templates.globals["split_details"] = split_details
     return templates
 
 
@@ -93,7 +93,10 @@ def environment() -> jinja2.Environment:
 def templates_of(
     package: str, functions: tuple[Callable[..., object], ...]
 ) -> jinja2.Environment:
-    """The templates of another package and of the report; they may call ``functions`` by name."""
+    """Return an environment with the templates of ``package`` and those of the report.
+
+    The templates can call each of ``functions`` by its name.
+    """
     loaders = [jinja2.PackageLoader(name) for name in (package, _HERE)]
     templates = environment().overlay(loader=jinja2.ChoiceLoader(loaders))
     names = {function.__name__: function for function in functions}

@@ -1,15 +1,16 @@
-r"""The picture of transactions that contradict each other: why no order of them is possible.
+r"""The diagram of conflicting transactions, which shows why they cannot be ordered.
 
-    T1  [read x -> []]   [append y 7]        a row for each, with its micro-operations
+    T1  [read x -> []]   [append y 7]        one row per transaction, with its micro-operations
               \ rw        ^
-               v         / rw                arrows to what must come later
+               v         / rw                an arrow points to what must come later
     T2  [append x 5]   [read y -> []]
 
-    x   empty -- 5                           the versions of each key, and who read which
+    x   empty -- 5                           the versions of each key, and their readers
        read by T1
 
-The data come from ``checkers.isolation.picture``.  The transactions of a cycle are in its order, so
-each arrow but the last leads to the next row; the last one leads back, around the rows between.
+The data comes from ``checkers.isolation.picture``. The transactions of a cycle are listed in cycle
+order, so each arrow leads to the next row, except for the last, which loops back around the rows in
+between.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ from splitbrain.checkers.isolation.picture import Box, Lane, Picture, Step, Vers
 from splitbrain.results.text import count, shorten, visible
 
 _ROWS_MAX: Final = 8
-"""Of a longer cycle only the beginning and the end are drawn."""
+"""For a longer cycle, only the first and last transactions are drawn."""
 _MICROS_MAX: Final = 12
 _VERSIONS_MAX: Final = 40
 _TEXT_MAX: Final = 60
@@ -35,29 +36,29 @@ _HEAD: Final = 130
 _ROW: Final = 46
 _MICRO: Final = 26
 _GAPS: Final = (10, 54, 80)
-"""Distances between two rows with no, one, and more arrows between them."""
+"""The gap between two rows that have zero, one, or several arrows between them."""
 _DETOUR_HEIGHT: Final = 32
 """Space above and below the rows for an arrow that goes around them."""
 _ARROW_DISTANCE: Final = 16
-"""Distance between arrows at one micro-operation, and between those that go around."""
+"""The spacing of arrows that end at the same micro-operation, or loop around the rows."""
 _VERSION: Final = 22
 _NOTE: Final = 13
 
 _ARROW_MEANINGS: Final = {
-    "ww": "the other overwrote its write",
-    "wr": "the other read its write",
-    "rw": "it missed the other's write",
-    "process": "the same client ran the other later",
-    "realtime": "it ended before the other began",
+    "ww": "means that the target overwrote the source's write",
+    "wr": "means that the target read the source's write",
+    "rw": "means that the source did not see the target's write",
+    "process": "means that the same client ran the source and then the target",
+    "realtime": "means that the source completed before the target began",
 }
 _MORE: Final = "more"
-"""The kind of a step that stands for transactions that are left out."""
+"""The kind of a step that represents omitted transactions."""
 _LABEL_SHARES: Final = (0.5, 0.28, 0.36, 0.64, 0.72, 0.2, 0.8)
-"""Possible positions of a label on its arrow; the first one is for a single arrow between two rows."""
+"""Candidate positions of a label along its arrow. The first is only used for a lone arrow."""
 
 
 class _ArrowEnd(NamedTuple):
-    """One end of an arrow: at a micro-operation or at the transaction, at its lower or upper edge."""
+    """One end of an arrow, at the top or bottom edge of a micro-operation or a transaction."""
 
     row: int
     micro: int | None
@@ -65,7 +66,7 @@ class _ArrowEnd(NamedTuple):
 
 
 class _LabelPosition(NamedTuple):
-    """The centre of a label, and its width."""
+    """The center and width of a label."""
 
     x: float
     y: float
@@ -77,7 +78,7 @@ class _LabelPosition(NamedTuple):
 
 
 def draw_transactions(data: Any) -> Markup | None:
-    """A figure with its legend; None if ``data`` have another format."""
+    """Draw the diagram with its caption, or return None if ``data`` has a different format."""
     try:
         picture = msgspec.convert(data, Picture)
     except msgspec.ValidationError:
@@ -97,7 +98,7 @@ def draw_transactions(data: Any) -> Markup | None:
         if step.source in rows and step.target in rows and step.source != step.target
     ]
     if transaction_count > len(rows):
-        left_out_text = f"{count(transaction_count - len(rows))} more between them"
+        left_out_text = f"{count(transaction_count - len(rows))} more in between"
         steps.append(
             Step(
                 kind=_MORE, source=half - 1, target=half, note=left_out_text, why=left_out_text
@@ -105,7 +106,7 @@ def draw_transactions(data: Any) -> Markup | None:
         )
     layout = _Layout({index: picture.transactions[index] for index in rows}, steps)
     parts = [*layout.transactions(), *layout.arrows(), *layout.versions(picture.versions)]
-    return Markup(  # noqa: S704 - every text in it went through escape()
+    return Markup(  # noqa: S704  # all text was escaped
         '<figure class="between"><div class="scroll"><svg xmlns="http://www.w3.org/2000/svg" '
         f'width="{layout.width:.0f}" height="{layout.height:.0f}" role="img" '
         f'aria-label="The transactions, and which must come before which">{"".join(parts)}'
@@ -114,10 +115,12 @@ def draw_transactions(data: Any) -> Markup | None:
 
 
 def _legend(steps: Sequence[Step], lanes: Sequence[Lane]) -> str:
-    """The meaning of the arrows that occur, and of the versions."""
-    versions_text = " Below: the versions of each key in order."
+    """Write the caption, which explains the arrows that appear and the versions."""
+    versions_text = " The versions of each key are shown below the transactions, in order."
     if any(lane.forks for lane in lanes):
-        versions_text = " Below: the versions of the key; reads disagree from the fork on."
+        versions_text = (
+            " The versions of the key are shown below them. The reads disagree after the fork."
+        )
     if not steps:
         return f"Each row is a transaction with its operations.{versions_text if lanes else ''}"
     meanings = [
@@ -127,19 +130,19 @@ def _legend(steps: Sequence[Step], lanes: Sequence[Lane]) -> str:
     ]
     is_cycle = {step.source for step in steps} == {step.target for step in steps}
     return (
-        f"An arrow points to the transaction that must come later: {'; '.join(meanings)}."
+        f"Each arrow points to a transaction that must come later: {'; '.join(meanings)}."
         f"{' The arrows form a cycle, so no order is possible.' if is_cycle else ''}"
         f"{versions_text if lanes else ''}"
     )
 
 
 class _Layout:
-    """One picture, and the positions of its elements in pixels."""
+    """Computes the pixel positions of a diagram's elements, and draws them."""
 
     def __init__(self, rows: Mapping[int, Box], steps: Sequence[Step]) -> None:
         self._rows = rows
         self._steps = steps
-        detour_count = sum(not _joins_neighbours(step) for step in steps)
+        detour_count = sum(not _joins_neighbors(step) for step in steps)
         self._top = _DETOUR_HEIGHT if detour_count else 2
         self._micros: dict[tuple[int, int | None], tuple[float, float]] = {}
         row_width = 0.0
@@ -153,7 +156,7 @@ class _Layout:
             row_width = max(row_width, x + (30 if _left_out(box) else 0))
         self._row_width = row_width
         self._arrow_counts = Counter(
-            min(s.source, s.target) for s in steps if _joins_neighbours(s)
+            min(s.source, s.target) for s in steps if _joins_neighbors(s)
         )
         self.width = row_width + (_ARROW_DISTANCE * (detour_count + 1) if detour_count else 2)
         self.height = self._y(len(rows) - 1) + _ROW + self._top
@@ -196,7 +199,7 @@ class _Layout:
             kind = "" if step.kind == _MORE else step.kind
             label = f"{kind} {visible(step.note)}"
             width = _width(label) + 8
-            if _joins_neighbours(step):
+            if _joins_neighbors(step):
                 middle = (y + to_y) / 2
                 path = f"C{x:.1f} {middle:.1f} {to_x:.1f} {middle:.1f} {to_x:.1f} {to_y:.1f}"
                 positions = [
@@ -234,7 +237,7 @@ class _Layout:
             )
 
     def _points(self) -> list[tuple[tuple[float, float], tuple[float, float]]]:
-        """The ends of each arrow; those at one edge are spread out, and do not cross there."""
+        """Return the end points of each arrow, spread out so that they do not cross at an edge."""
         arrows_by_end: defaultdict[_ArrowEnd, list[tuple[float, int, int]]] = defaultdict(list)
         for number, step in enumerate(self._steps):
             ends = _ends(step)
@@ -257,7 +260,7 @@ class _Layout:
     def _detour(
         self, step: Step, across: tuple[float, float, float], to_y: float, width: float
     ) -> tuple[str, list[_LabelPosition]]:
-        """A path down, up again on the right of all rows, and into the target from above; its label."""
+        """Route an arrow around the right of all rows. Return its path and label position."""
         x, to_x, corridor = across
         low, high = self._y(step.source) + _ROW + 16, self._y(step.target) - 16
         turn = 8 if low > high else -8
@@ -271,7 +274,7 @@ class _Layout:
     # --- versions -----------------------------------------------------------------------------
 
     def versions(self, lanes: Sequence[Lane]) -> Iterator[str]:
-        """A lane for each key below the transactions, with a further lane for each fork."""
+        """Draw a lane for each key below the transactions, and an extra lane for each fork."""
         for lane in lanes:
             if not any(
                 map(self._notes, (*lane.line, *(v for f in lane.forks for v in f.line)))
@@ -293,7 +296,7 @@ class _Layout:
                 yield from self._version_line(fork.line, x, "astray")[1]
 
     def _notes(self, version: Version) -> list[str]:
-        """Which of the drawn transactions wrote this version, and which read it."""
+        """Describe which of the drawn transactions wrote this version and which read it."""
         writer = version.by
         notes = [f"by T{writer + 1}"] if writer is not None and writer in self._rows else []
         readers = [f"T{reader + 1}" for reader in version.read_by if reader in self._rows]
@@ -303,7 +306,7 @@ class _Layout:
     def _version_line(
         self, versions: Sequence[Version], x: float, kind: str = ""
     ) -> tuple[list[float], list[str]]:
-        """A row of versions below everything else, and the position of each."""
+        """Draw a row of versions at the bottom. Return their positions and the elements."""
         y = self.height
         positions: list[float] = []
         elements = []
@@ -334,12 +337,12 @@ class _Layout:
         return positions, elements
 
 
-def _joins_neighbours(step: Step) -> bool:
+def _joins_neighbors(step: Step) -> bool:
     return abs(step.target - step.source) == 1
 
 
 def _ends(step: Step) -> tuple[_ArrowEnd, _ArrowEnd]:
-    down = step.target > step.source or not _joins_neighbours(step)
+    down = step.target > step.source or not _joins_neighbors(step)
     return _ArrowEnd(step.source, step.from_micro, down), _ArrowEnd(
         step.target, step.to_micro, not down
     )
@@ -351,7 +354,11 @@ def _left_out(box: Box) -> int:
 
 def _time_text(box: Box) -> str:
     outcome_text = (
-        "" if box.outcome == "ok" else ", failed" if box.outcome == "fail" else ", open"
+        ""
+        if box.outcome == "ok"
+        else ", failed"
+        if box.outcome == "fail"
+        else ", outcome unknown"
     )
     if box.begin_ns < 0 or box.end_ns is None or outcome_text:
         begin_text = f"event {box.op}" if box.begin_ns < 0 else f"{box.begin_ns / 1e9:,.3f} s"
@@ -360,7 +367,7 @@ def _time_text(box: Box) -> str:
 
 
 def _width(text: str) -> float:
-    """The approximate width of a text in a font of 12 pixels."""
+    """Estimate the width of text in a 12-pixel font."""
     return sum(12.0 if char > "\u2e80" else 6.7 for char in text[:_TEXT_MAX])
 
 

@@ -1,27 +1,29 @@
-"""The versions of one key in order: who wrote each, who read it, and what is wrong.
+"""The versions of one key in order, with their writers, their readers and any anomalies.
 
-A *version* is the result of one write, cas or delete, or the initial value.  A read belongs to the
-version whose value it saw.  If several writes wrote the same value, and the read is part of a given
-order, that order decides; else the read belongs to the last of these writes that had completed before
-it began, or that had at least begun before it ended.
+A *version* is the initial value, or the result of one write, cas or delete. A read is assigned to
+the version whose value it returned. If several writes wrote that value and the read is part of a
+given order, the order decides. Otherwise the read is assigned to the last of these writes that
+completed before the read began or, failing that, began before the read completed.
 
-A version is *known* once its write was acknowledged or a read saw it, whichever was first.  One
-version is certainly before another if it was known before the other's write began.  If a read may
-have seen several equal versions, it is stale only if it would be stale with each of them.  So a
-version or a read is marked
+A version is *known* once its write has been acknowledged or a read has returned it. One version
+definitely precedes another if it was known before the other's write began. If a read could have
+returned any of several equal versions, it is stale only if it would be stale for each of them.
+Versions and reads get these marks:
 
-- ``lost``: acknowledged, but reads that should have seen it or a later version saw neither;
-- ``stale``: a read saw a version although a later one was known before the read began;
-- ``fork``: the same, and another process had read the later version: two readers disagree;
-- ``again``: a stale read of a write of unknown outcome, which may have been applied once more;
-- ``refused``, ``phantom``, ``future``: a version was read although its write had certainly failed,
-  although there was no such write, or although the write began only later;
-- ``duplicate``: the same value was written more than once;
-- ``unknown``: read, but never acknowledged.
+- ``lost``: the write was acknowledged, but reads that should have returned it or a later version
+  returned neither.
+- ``stale``: a read returned a version although a later one was known before the read began.
+- ``fork``: a stale read, where another process had already read the later version.
+- ``reappeared``: a stale read of an indeterminate write, which may have been applied late or twice.
+- ``failed``: a version was read although its write definitely failed.
+- ``phantom``: a value was read that no client wrote.
+- ``future``: a version was read before its write began.
+- ``duplicate``: the same value was written more than once.
+- ``unknown``: a version was read, but its write was never acknowledged.
 
-Rows are in the order of the versions' zones (``checkers.linearizable.zones``): by the time at which a
-version must have existed, or the beginning of its last operation if that is earlier.  Lost versions and
-stale reads are on a second branch.  These marks only explain a verdict; they never influence it.
+Rows are ordered by the versions' zones (see ``checkers.linearizable.zones``): by the time at which
+a version must have existed, or by the start of its last operation if that is earlier. Lost versions
+and stale reads are drawn on a second branch. The marks only explain a verdict and never affect it.
 """
 
 from __future__ import annotations
@@ -40,40 +42,41 @@ from splitbrain.results.report.size_limits import abbreviate
 from splitbrain.results.text import clock, plural, value_text
 
 ROWS_MAX: Final = 24
-"""How many rows are shown, around the anomaly."""
+"""The maximum number of rows shown around the anomaly."""
 VERSIONS_MAX: Final = 5_000
-"""The versions of a key with more of them are not listed."""
+"""If a key has more versions than this, they are not listed."""
 _VALUE_MAX: Final = 120
 _NEVER: Final = 1 << 62
 _WRITES: Final = frozenset({"write", "put", "cas", "delete"})
 _READS: Final = frozenset({"read", "get"})
 _ANOMALOUS_MARKS: Final = frozenset(
-    {"lost", "stale", "fork", "again", "refused", "phantom", "future"}
+    {"lost", "stale", "fork", "reappeared", "failed", "phantom", "future"}
 )
 
 
 class Observer(msgspec.Struct, frozen=True):
-    """An operation that saw a version: a read, or the cas that replaced it."""
+    """An operation that observed a version: a read, or the cas that replaced it."""
 
     op: int
     text: str
 
 
 class VersionRow(msgspec.Struct, frozen=True, kw_only=True):
-    """One row: a version, or a stale read of one.
+    """A row for a version, or for a stale read of one.
 
     Attributes:
         value: the version's value, as text.
-        op: index of the invocation of its write; None for the initial value or an unwritten one.
-        writer: who wrote it, or ``initially``.
+        op: the index of its write's invocation, or None for an initial or phantom value.
+        writer: the process that wrote it, or ``initial value``.
         outcome: ``ok``, ``info``, ``fail``, or empty.
-        known: when it was acknowledged, or what else is known.
-        first: the first operation that saw it; ``last``: the last one.
-        times_seen: how many operations saw it.
-        marks: each as (mark, explanation).
-        branch: it is on the second branch: a lost version, or a stale read.
-        beside: the second branch continues beside it.
-        culprit: it belongs to the anomaly.
+        known: the outcome of the write and its time, as text.
+        first: the first operation that observed it.
+        last: the last operation that observed it.
+        times_seen: how often it was observed, as text.
+        marks: pairs of a mark and its explanation.
+        branch: whether it is on the second branch, as a lost version or a stale read.
+        beside: whether the second branch continues past this row.
+        culprit: whether it is involved in the anomaly.
     """
 
     value: str
@@ -91,12 +94,13 @@ class VersionRow(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Versions(msgspec.Struct, frozen=True, kw_only=True):
-    """The history of one key.
+    """The version history of one key.
 
     Attributes:
-        rows: those near the anomaly.
-        earlier: how many rows before these are not shown; ``later``: how many after them.
-        odd: how many of these rows have a mark that is an anomaly.
+        rows: the rows near the anomaly.
+        earlier: the number of omitted rows before them.
+        later: the number of omitted rows after them.
+        odd: the number of shown rows that are marked as anomalous.
     """
 
     rows: tuple[VersionRow, ...]
@@ -117,13 +121,14 @@ def versions_of(
     *,
     timeless: bool = False,
 ) -> Versions | None:
-    """The version history of a key, or None if its operations are not those of a register.
+    """Return the version history of a key, or None if the key is not a register.
 
     Args:
-        line: every operation of the key, by invocation.
-        about: indexes of the anomaly's events, whose rows are marked; only rows near them are shown.
+        line: all operations on the key, in order of invocation.
+        about: the indexes of the anomaly's events. Their rows are highlighted, and only nearby rows
+            are shown.
         order: invocations in an order that explains the history up to the anomaly.
-        timeless: the history has no times.
+        timeless: whether the history has no timestamps.
     """
     if not applies(line):
         return None
@@ -148,7 +153,7 @@ def versions_of(
 
 
 def _continue_branches(rows: list[VersionRow]) -> list[VersionRow]:
-    """Mark the rows between two rows of the second branch, which continues beside them."""
+    """Mark the rows that lie between two nearby rows of the second branch."""
     branch = [index for index, row in enumerate(rows) if row.branch]
     for previous, index in itertools.pairwise(branch):
         for between in range(previous + 1, index) if index - previous <= 8 else ():
@@ -160,9 +165,10 @@ def _continue_branches(rows: list[VersionRow]) -> list[VersionRow]:
 
 
 class _Version:
-    """A version and the operations that saw it; times are indexes of events.
+    """A version and the operations that observed it. Times are event indexes.
 
-    ``certain_observers``: the ``observers`` that cannot have seen another version with the same value.
+    ``certain_observers`` are the ``observers`` that cannot have read another version with the same
+    value.
     """
 
     def __init__(self, value: Any, write: Interval | None, *, phantom: bool = False) -> None:
@@ -179,13 +185,13 @@ class _Version:
         self.acknowledged = _end_of(write) if write and ok else -1 if initial else _NEVER
 
     @property
-    def refused(self) -> bool:
+    def has_failed(self) -> bool:
         return self.write is not None and self.write.outcome == "fail"
 
     def earliest_index(
         self, observers: Sequence[Interval], certain_observers: Sequence[Interval]
     ) -> int:
-        """The lower bound of its zone, according to these observers."""
+        """Return the lower bound of the version's zone, given these observers."""
         end = min([self.acknowledged, *map(_end_of, certain_observers)])
         return min(end, max([self.begin, *(observer.begin.index for observer in observers)]))
 
@@ -206,7 +212,10 @@ def _is_pair(value: Any) -> bool:
 
 
 def _observed_values(interval: Interval) -> tuple[Any, ...]:
-    """The value that an operation saw, if any: ok reads and cas do, and some failures report it."""
+    """Return the value that an operation observed, if any.
+
+    Successful reads and cas operations observe a value, and some failures report one.
+    """
     end, f, value = interval.end, interval.begin.f, interval.begin.value
     if end is not None and end.type == "ok" and f in _READS:
         return (end.value,)
@@ -248,7 +257,7 @@ def _observed_versions(line: Sequence[Interval], order: Sequence[int]) -> list[_
             if is_certain or len(candidates) <= 1:
                 seen_version.certain_observers.append(interval)
     written = [
-        version for version in by_write.values() if version.observers or not version.refused
+        version for version in by_write.values() if version.observers or not version.has_failed
     ]
     initial_versions = [initial] if initial.observers or not written else []
     versions = [*initial_versions, *written, *phantoms.values()]
@@ -258,10 +267,10 @@ def _observed_versions(line: Sequence[Interval], order: Sequence[int]) -> list[_
 
 
 def _likeliest_version(interval: Interval, candidates: Sequence[_Version]) -> _Version | None:
-    """The version that a read probably saw: the last that had begun, if possible not a failed one."""
+    """Guess which version a read returned: the last one begun, preferably not a failed one."""
     others = [version for version in candidates if version.write is not interval]
     begun = [version for version in others if version.begin < _end_of(interval)] or others
-    possible = [version for version in begun if not version.refused] or begun
+    possible = [version for version in begun if not version.has_failed] or begun
     # A write that had completed before the read began is more likely than one in progress.
     ended = [version for version in possible if version.acknowledged < interval.begin.index]
     likeliest = ended or possible
@@ -272,7 +281,7 @@ def _likeliest_version(interval: Interval, candidates: Sequence[_Version]) -> _V
 
 
 class _VersionHistory:
-    """Makes the rows; the marks of a version depend on all others."""
+    """Builds the rows of a key. The marks of each version depend on all other versions."""
 
     def __init__(
         self, versions: Sequence[_Version], anomaly_events: set[int], timeless: bool
@@ -283,7 +292,7 @@ class _VersionHistory:
         self._versions_by_text: dict[str, list[_Version]] = {}
         for version in versions:
             self._versions_by_text.setdefault(version.text, []).append(version)
-        self._write_counts = Counter(v.text for v in versions if v.write and not v.refused)
+        self._write_counts = Counter(v.text for v in versions if v.write and not v.has_failed)
         self._known_since = {
             v: min([v.acknowledged, *map(_end_of, v.certain_observers)]) for v in versions
         }
@@ -320,7 +329,7 @@ class _VersionHistory:
         return [row for _, row in sorted(rows_by_index, key=lambda item: item[0])]
 
     def _newer_versions(self, version: _Version, observer: Interval) -> list[_Version]:
-        """The versions certainly after this one that were known before ``observer`` began."""
+        """Return the definitely later versions that were known before ``observer`` began."""
         since, until = self._known_since[version], observer.begin.index
         position = bisect_right(self._begins, since)
         if self._earliest_known[position] >= until:
@@ -332,18 +341,20 @@ class _VersionHistory:
         ]
 
     def _skipped_versions(self, version: _Version, observer: Interval) -> list[_Version]:
-        """The same, unless ``observer`` may have seen an equal version that was still current."""
+        """Return the newer versions, unless ``observer`` may have read an equal, current one."""
         equal_versions = (
             self._versions_by_text[version.text]
             if observer not in version.certain_observers
             else ()
         )
-        possible = (v for v in equal_versions if v.begin < _end_of(observer) and not v.refused)
+        possible = (
+            v for v in equal_versions if v.begin < _end_of(observer) and not v.has_failed
+        )
         is_certain = all(self._newer_versions(other, observer) for other in possible)
         return self._newer_versions(version, observer) if is_certain else []
 
     def _find_lost(self) -> None:
-        """If a read skipped versions, and nobody ever saw any of these, all of them are lost."""
+        """Mark the versions that a read skipped as lost, if none of them was ever read."""
         for version in self._versions:
             for observer in version.observers:
                 skipped = self._skipped_versions(version, observer)
@@ -351,7 +362,7 @@ class _VersionHistory:
                     other.lost_to = other.lost_to or observer
 
     def _missed_version(self, version: _Version, observer: Interval) -> _Version | None:
-        """The newest version, except lost ones, that ``observer`` should have seen instead."""
+        """Return the newest version that ``observer`` should have read, ignoring lost ones."""
         not_lost = [
             other
             for other in self._skipped_versions(version, observer)
@@ -376,7 +387,7 @@ class _VersionHistory:
         )
 
     def _stale_row(self, version: _Version, observer: Interval, missed: _Version) -> VersionRow:
-        """A read that saw a version after it had been replaced."""
+        """Build the row for a read that returned a version after it had been replaced."""
         informed_reads = [s for s in missed.observers if _end_of(s) < _end_of(observer)]
         other_reader = next(
             (s for s in informed_reads if s.begin.process != observer.begin.process), None
@@ -384,8 +395,8 @@ class _VersionHistory:
         mark, newer_text = "stale", _value_text(missed.value)
         if version.write is not None and version.acknowledged == _NEVER:
             mark, text = (
-                "again",
-                f"read after {newer_text} had replaced it: applied late, or twice",
+                "reappeared",
+                f"read after {newer_text} had replaced it, so it was applied late or twice",
             )
         elif other_reader is not None:
             mark = "fork"
@@ -396,7 +407,7 @@ class _VersionHistory:
         elif missed.write is not None and missed.acknowledged < observer.begin.index:
             text = f"{newer_text} had been acknowledged at {self._time_text(missed.write.end)}"
         else:
-            text = f"{newer_text} had been read before"
+            text = f"{newer_text} had already been read"
         return VersionRow(
             value=_value_text(version.value),
             op=version.write.begin.index if version.write is not None else None,
@@ -420,9 +431,9 @@ class _VersionHistory:
                 f"never read; {_process_text(observer)} read {seen_text} later, at {time_text}",
             )
         if version.phantom:
-            yield "phantom", "read, although no client tried to write it"
-        if version.refused:
-            yield "refused", "read, although its write had failed"
+            yield "phantom", "read, but no client wrote it"
+        if version.has_failed:
+            yield "failed", "read, but its write had failed"
         if write is not None and any(
             _end_of(observer) < version.begin for observer in version.observers
         ):
@@ -434,15 +445,15 @@ class _VersionHistory:
 
     def _writer(self, version: _Version) -> str:
         if version.write is None:
-            return "nobody" if version.phantom else "initially"
+            return "no writer" if version.phantom else "initial value"
         f = version.write.begin.f
-        return _process_text(version.write) + (f", by {f}" if f in ("cas", "delete") else "")
+        return _process_text(version.write) + (f" ({f})" if f in ("cas", "delete") else "")
 
     def _outcome(self, write: Interval) -> str:
         if write.end is None or write.end.type == "info":
-            return f"begun {self._time_text(write.begin)}, outcome unknown"
-        outcome = "refused" if write.end.type == "fail" else "acknowledged"
-        return f"{outcome} {self._time_text(write.end)}"
+            return f"invoked at {self._time_text(write.begin)}, outcome unknown"
+        outcome = "failed" if write.end.type == "fail" else "acknowledged"
+        return f"{outcome} at {self._time_text(write.end)}"
 
     def _time_text(self, op: Op | None) -> str:
         if op is None:

@@ -1,5 +1,5 @@
-"""``splitbrain serve``: a store in the browser.
+"""``splitbrain serve``: browse a results directory in a web browser.
 
-``application`` is the web application (Starlette), ``server`` listens and serves it, ``guards`` decides
-which requests are allowed.  Only this package needs the extra ``splitbrain[serve]``.
+``application`` is the Starlette web application, ``server`` listens and serves it, and ``guards``
+decides which requests are allowed. Only this package needs the ``splitbrain[serve]`` extra.
 """

@@ -1,15 +1,15 @@
-"""The web application: a list of a store, a page for each of its entries, and its files.
+"""The web application: a list of results, a page for each entry, and the raw files.
 
-    /                       the list; ?q= searches, ?page= selects a page
-    /runs/PATH              a run, drill, experiment or hunt; while a run goes on, its live page
-    /files/PATH             the store's files, unchanged, in a sandbox
-    /compare?run=A&run=B    two runs
+    /                       the list; ?q= searches and ?page= selects a page
+    /runs/PATH              a run, drill, experiment or hunt; a live page for a run in progress
+    /files/PATH             a file from the results directory, unchanged and sandboxed
+    /compare?run=A&run=B    a comparison of two runs
     /trends?kind=&name=     a workload or drill over time
 
-The application never writes to the store.  It does not trust the store's files: their text is escaped,
-and an HTML page from the store runs its scripts in a sandbox, without access to these pages.
-The application's own pages load nothing, and run a single script, which their policy allows by its
-hash.
+The application never writes to the results directory, and does not trust the files in it. Their
+text is escaped, and stored HTML pages run in a sandbox, without access to the application's pages.
+The application's own pages load no external resources and run a single script, which their content
+security policy allows by its hash.
 """
 
 from __future__ import annotations
@@ -49,12 +49,12 @@ _SANDBOX: Final = {"Content-Security-Policy": "sandbox allow-scripts"}
 
 
 class StoreViews:
-    """The pages of one store.
+    """The pages for one results directory.
 
     Args:
-        store: the store's directory.
-        index: the index of that store.
-        start_watch: checks the registers of a run while its live page is open.
+        store: the results directory.
+        index: the search index of that directory.
+        start_watch: starts checking a run's registers while its live page is open.
     """
 
     def __init__(
@@ -75,14 +75,14 @@ class StoreViews:
         ]
 
     def search(self, q: str = "", page_number: int = 1) -> SearchPage:
-        """Run one search at a time: the first reads the whole store, and later ones reuse that."""
+        """Search the index. Searches are serialized, so that only the first reads every entry."""
         if not q:
             return self._index.search(page=page_number)
         with self._search_lock:
             return self._index.search(q, page=page_number)
 
     def entries(self, request: Request) -> Response:
-        """The list of entries or search results; ``with`` is a run to compare with another."""
+        """List entries or search results. The ``with`` parameter preselects a run to compare."""
         parameters = request.query_params
         q, page_number = parameters.get("q", ""), _page_number(parameters.get("page", ""))
         self._index.refresh()
@@ -96,7 +96,7 @@ class StoreViews:
         )
 
     def entry(self, request: Request) -> Response:
-        """The page of one entry; ``?part=live`` returns only the part that changes during a run."""
+        """Show one entry. ``?part=live`` returns only the part that changes during a run."""
         path = request.path_params["path"].strip("/")
         directory = self._files.real_path(path)
         entry = (
@@ -105,7 +105,7 @@ class StoreViews:
             else self._current_entry(self._files.store_path(directory))
         )
         if directory is None or entry is None:
-            return _not_found(f"There is no run {path} in this store.")
+            return _not_found(f"The run {path} does not exist in this results directory.")
         if entry.running and entry.kind == "run":
             return self._live_page(request, directory, entry)
         self._live_runs.forget(directory)
@@ -117,7 +117,7 @@ class StoreViews:
         return page("entry.html.j2", entry=entry, listing=listing, pages=pages)
 
     def _current_entry(self, path: str) -> StoreEntry | None:
-        """The current entry; the index is refreshed, unless the run is known to be running."""
+        """Look up an entry, refreshing the index first unless the run is known to be in progress."""
         entry = self._index.entry(path)
         if entry is None or not entry.running:
             self._index.refresh()
@@ -130,18 +130,18 @@ class StoreViews:
             with reject_deep_nesting(directory / "history.jsonl"):
                 live, problem = self._live_runs.follow(directory).status(), ""
         except (OSError, ValueError, msgspec.MsgspecError, MalformedFile) as error:
-            live, problem = None, f"Its history cannot be followed: {error}"
+            live, problem = None, f"Cannot read the history of this run: {error}"
         context: dict[str, Any] = {"entry": entry, "live": live, "problem": problem}
         if "part" in request.query_params:
             return part("status.html.j2", **context)
         return page("running.html.j2", **context)
 
     def file(self, request: Request) -> Response:
-        """An unchanged file, or the listing of a directory."""
+        """Serve a file unchanged, or list a directory."""
         path = request.path_params["path"]
         real_path = self._files.real_path(path)
         if real_path is None:
-            return _not_found(f"There is no {path} in this store.")
+            return _not_found(f"{path} does not exist in this results directory.")
         if real_path.is_dir():
             listing = self._files.listing(real_path)
             return page(
@@ -150,25 +150,29 @@ class StoreViews:
         try:
             real_path.open("rb").close()
         except OSError as error:
-            return problem_page(403, "Not readable", f"{path}: {error.strerror}")
+            return problem_page(403, "Cannot read this file", f"{path}: {error.strerror}")
         return FileResponse(real_path, media_type=media_type(real_path.name), headers=_SANDBOX)
 
     def compare(self, request: Request) -> Response:
-        """Compare two runs, the older one first; with only one, show the list to choose the other."""
+        """Compare two runs, older first. With only one, redirect to the list to choose the other."""
         paths = sorted(set(request.query_params.getlist("run")), key=self._start_s)
         if len(paths) < 2:
             return RedirectResponse(query("/", **{"with": paths[0]} if paths else {}), 303)
         if len(paths) > 2:
-            return problem_page(400, "Two at a time", "Tick two runs to compare them.")
+            return problem_page(
+                400, "Too many runs selected", "Select exactly two runs to compare."
+            )
         first, second = map(self._files.real_path, paths)
         if first is None or second is None:
-            return _not_found(f"There is no run {paths[first is not None]} in this store.")
+            return _not_found(
+                f"The run {paths[first is not None]} does not exist in this results directory."
+            )
         try:
             for path in (first, second):
                 check_run_links(self._files.root, path if path.is_dir() else path.parent)
             comparison = compare_runs(first, second)
         except SplitbrainError as error:
-            return problem_page(422, "They cannot be compared", str(error))
+            return problem_page(422, "Cannot compare these runs", str(error))
         links = [
             address("runs", self._files.store_path(real_path)) for real_path in (first, second)
         ]
@@ -179,20 +183,20 @@ class StoreViews:
         return entry.time_s if entry is not None else 0.0
 
     def trends(self, request: Request) -> Response:
-        """All runs of a workload, or of a drill, over time."""
+        """Show all runs of a workload or drill over time."""
         parameters = request.query_params
         kind, name, system = (parameters.get(key, "") for key in ("kind", "name", "system"))
         self._index.refresh()
         with self._search_lock:
             entries = self._index.series(kind=kind, name=name, system=system)
         if not entries:
-            return _not_found(f"There is no {kind or 'run'} {name} in this store.")
+            return _not_found(f"This results directory has no {kind or 'run'} named {name}.")
         title = f"{name} on {system}" if system else name
         return ready_page(trend_page(entries, title=title))
 
 
 def application(views: StoreViews, access: Access) -> Starlette:
-    """The application, behind its guards."""
+    """Create the application, wrapped in its access checks."""
     return Starlette(
         routes=views.routes(),
         middleware=[Middleware(Guards, access=access)],
@@ -201,11 +205,11 @@ def application(views: StoreViews, access: Access) -> Starlette:
 
 
 def _unknown_route(request: Request, _error: Exception) -> Response:
-    return _not_found(f"There is no page {request.url.path}.")
+    return _not_found(f"The page {request.url.path} does not exist.")
 
 
 def _internal_error(_request: Request, error: Exception) -> Response:
-    return problem_page(500, "Something broke", report_unexpected(error))
+    return problem_page(500, "Internal error", report_unexpected(error))
 
 
 def _not_found(text: str) -> Response:
@@ -222,15 +226,16 @@ def _page_number(text: str) -> int:
 _HERE: Final = "splitbrain.results.serve"
 _NO_FRAMES: Final = "frame-ancestors 'none'"
 _HINT: Final = (
-    'Words in any order, "words in this order", and fields: verdict:invalid system:etcd on:sim '
-    "fault:kill date:2026-12. A minus leaves out: -verdict:valid."
+    'Search for words, "exact phrases" or fields, such as verdict:invalid system:etcd '
+    "on:sim fault:kill date:2026-12. Prefix a term with a minus to exclude it: "
+    "-verdict:valid."
 )
 _PHASES: Final = {
     "start": "starting",
-    "main": "under test",
+    "main": "running the workload",
     "heal": "healing faults",
-    "final": "after the last heal",
-    "end": "ended: its history is being checked",
+    "final": "running the final operations",
+    "end": "checking the history",
 }
 _SYMBOLS: Final = {
     "valid": "✓", "passed": "✓", "invalid": "✕", "failed": "✕", "unknown": "?", "running": "…",
@@ -238,18 +243,18 @@ _SYMBOLS: Final = {
 
 
 def page(template: str, *, status: int = 200, **context: Any) -> Response:
-    """A complete page, from a template of this package."""
+    """Render a complete page from a template of this package."""
     html = _templates().get_template(template).render(**_assets(), **context)
     return HTMLResponse(html, status, {"Content-Security-Policy": _policy()})
 
 
 def part(template: str, **context: Any) -> Response:
-    """A fragment of a page, which ``serve.js`` inserts."""
+    """Render a page fragment for ``serve.js`` to insert."""
     return HTMLResponse(_templates().get_template(template).render(**context))
 
 
 def ready_page(html: str) -> Response:
-    """A page that another package has rendered; its HTML contains its own policy."""
+    """Serve a page rendered by another package, which has its own content security policy."""
     return HTMLResponse(html, headers={"Content-Security-Policy": _NO_FRAMES})
 
 
@@ -288,17 +293,17 @@ def _templates() -> Any:
 
 
 def mark(verdict: str) -> str:
-    """A symbol for each verdict, so that readers need not tell colours apart."""
+    """Return the symbol of a verdict, so that verdicts do not differ by color alone."""
     return _SYMBOLS.get(verdict, "\u2013")
 
 
 def address(route: str, path: str) -> str:
-    """A link to a path of the store, such as ``/runs/register/20261222T044440.123``."""
+    """Return the URL of a stored path, such as ``/runs/register/20261222T044440.123``."""
     return f"/{route}/{quote(path, errors='surrogatepass')}"
 
 
 def query(path: str, **values: str | int) -> str:
-    """A link with a query of all values that are not empty.
+    """Build a URL with the non-empty values as its query string.
 
     >>> query("/", q="fault:kill a&b", page=1)
     '/?q=fault%3Akill+a%26b&page=1'
@@ -308,7 +313,7 @@ def query(path: str, **values: str | int) -> str:
 
 
 def term(q: str, field: str, value: str) -> str:
-    """The search ``q`` narrowed by a field.
+    """Add a field filter to the search query ``q``.
 
     >>> term("stale", "fault", "kill"), term("fault:kill", "fault", "kill"), term("", "on", "a b")
     ('stale fault:kill', 'fault:kill', 'on:"a b"')
@@ -318,23 +323,23 @@ def term(q: str, field: str, value: str) -> str:
 
 
 def facts(entry: StoreEntry) -> list[tuple[str, str]]:
-    """Names and values of an entry's details, without unknown ones."""
+    """Return the labels and values of an entry's details, omitting unknown values."""
     latencies = [
         f"{name} {span(value * 1e6)}"
         for name, value in (("p50", entry.p50_ms), ("p99", entry.p99_ms))
         if value is not None
     ]
     pairs = [
-        ("begun", moment(entry.time_s)),
-        ("lasted", span(entry.duration_s * 1e9) if entry.duration_s else ""),
+        ("started", moment(entry.time_s)),
+        ("duration", span(entry.duration_s * 1e9) if entry.duration_s else ""),
         ("system", entry.system),
-        ("place", entry.substrate),
+        ("substrate", entry.substrate),
         ("faults", ", ".join(entry.faults)),
         ("seed", "" if entry.seed is None else str(entry.seed)),
         ("seeded bug", entry.bug),
         ("commit", entry.commit),
         ("operations", count(entry.operations) if entry.operations else ""),
-        ("successes per second", "" if entry.rate is None else count(round(entry.rate, 1))),
+        ("throughput (ops/s)", "" if entry.rate is None else count(round(entry.rate, 1))),
         ("latency", ", ".join(latencies)),
         ("part of", entry.part_of),
         ("directory", entry.path),
@@ -343,12 +348,12 @@ def facts(entry: StoreEntry) -> list[tuple[str, str]]:
 
 
 def moment(time_s: float) -> str:
-    """Date and time in UTC; empty if it is unknown."""
+    """Format a Unix timestamp in UTC, or return an empty string if it is unknown."""
     return utc_text(time_s, "%Y-%m-%d %H:%M:%S UTC") if time_s else ""
 
 
 def age(time_s: float, now_s: float) -> str:
-    """How long ago ``time_s`` was, in one unit.
+    """Format how long ago ``time_s`` was, in a single unit.
 
     >>> [age(1000.0, 1000.0 + passed) for passed in (3, 100, 5000, 200_000, 90 * 86400)]
     ['now', '1 min', '1 h', '2 days', '90 days']

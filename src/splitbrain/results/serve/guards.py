@@ -1,16 +1,16 @@
-"""Access control: every request is checked here before any page is made.
+"""Access control for ``splitbrain serve``. Every request is checked before it is routed.
 
-- Only GET and HEAD are allowed, as no page changes anything.
-- A ``Host`` header that names another host is refused.  Otherwise a page of another site could point
-  its own host name to this address (DNS rebinding) and read every response.
-- Beyond loopback a token is needed.  The printed link contains it; later requests carry a cookie
-  instead, which no script can read.
+- Only GET and HEAD are allowed, because the server is read-only.
+- A ``Host`` header with an unknown name is rejected. Otherwise another site could point its own
+  host name at this address (DNS rebinding) and read every response.
+- A token is required unless the server listens only on loopback. The printed link contains the
+  token, and later requests use an HttpOnly cookie instead.
 
     >>> host_of("[::1]:8080"), host_of("LOCALHOST"), is_loopback("127.0.0.2"), is_loopback("0.0.0.0")
     ('::1', 'localhost', True, False)
 
-Only the files of the results directory are accessible.  Symbolic links such as ``latest`` are followed,
-but a path that resolves to anything outside counts as missing.
+Only files inside the results directory are accessible. Symbolic links such as ``latest`` are
+followed, but a path that resolves to a location outside the directory is treated as missing.
 """
 
 from __future__ import annotations
@@ -44,13 +44,15 @@ _HEADERS: Final[Mapping[str, str]] = {
 
 
 class Access(msgspec.Struct, frozen=True, kw_only=True):
-    """Which requests are allowed.
+    """The rules that determine which requests are allowed.
 
     Attributes:
-        hosts: host names and addresses that a ``Host`` header may have.
-        any_address: a ``Host`` header may have any IP address, as the server listens on all of them.
-        token: the token that visitors need; empty if they need none.
-        cookie: the cookie's name.  It contains the port, as browsers share cookies between ports.
+        hosts: the host names and addresses that are accepted in a ``Host`` header.
+        any_address: accept any IP address in a ``Host`` header, because the server listens on all
+            interfaces.
+        token: the token that visitors must present, or empty if none is required.
+        cookie: the cookie's name. It includes the port, because browsers share cookies between
+            ports.
     """
 
     hosts: Collection[str] = ("localhost", "127.0.0.1", "::1")
@@ -65,14 +67,14 @@ class Access(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def key(self) -> str:
-        """The cookie's value: a digest, as a token may have characters that no header can have."""
+        """The cookie's value. It is a digest, because a token may not be valid in a header."""
         return _digest(self.token)
 
     def accepts_token(self, token: str) -> bool:
         return self.accepts_key(_digest(token))
 
     def accepts_key(self, key: str) -> bool:
-        """Compare in constant time."""
+        """Check a cookie's value in constant time."""
         return hmac.compare_digest(key.encode(), self.key.encode())
 
 
@@ -81,7 +83,7 @@ def _digest(token: str) -> str:
 
 
 def host_of(header: str) -> str:
-    """The host of a ``Host`` header, in lower case, without its port and brackets."""
+    """Return the host in a ``Host`` header, in lowercase and without the port or brackets."""
     host = header.strip().lower()
     if host.startswith("["):
         return host[1:].partition("]")[0]
@@ -101,14 +103,14 @@ def _address(host: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
 
 
 class Guards:
-    """ASGI middleware that refuses requests, and adds security headers to all responses."""
+    """ASGI middleware that rejects disallowed requests and adds security headers to responses."""
 
     def __init__(self, app: ASGIApp, access: Access) -> None:
         self._app = app
         self._access = access
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Refuse one request, or pass it on."""
+        """Reject a request or pass it on."""
         if scope["type"] != "http":
             await self._app(scope, receive, send)
             return
@@ -120,44 +122,44 @@ class Guards:
                     headers.setdefault(name, value)
             await send(message)
 
-        response = self._refusal(scope) or self._app
+        response = self._rejection(scope) or self._app
         await response(scope, receive, send_guarded)
 
-    def _refusal(self, scope: Scope) -> Response | None:
-        """The response to a request that is not allowed; None if it is."""
+    def _rejection(self, scope: Scope) -> Response | None:
+        """Return the response to a request that is not allowed, or None if it is allowed."""
         headers = Headers(scope=scope)
         if not self._access.allows_host(headers.get("host", "")):
-            return _refuse(
+            return _reject(
                 400,
-                "This server is not called that. Open the address that `splitbrain serve` printed, or "
-                "name this host with its option --allow-host.",
+                "This host name is not allowed. Open the address that `splitbrain serve` "
+                "printed, or allow this name with --allow-host.",
             )
         if scope["method"] not in ("GET", "HEAD"):
-            return _refuse(405, "This server only shows: GET and HEAD.", Allow="GET, HEAD")
+            return _reject(405, "This server is read-only. Use GET or HEAD.", Allow="GET, HEAD")
         return self._check_token(scope, headers) if self._access.token else None
 
     def _check_token(self, scope: Scope, headers: Headers) -> Response | None:
-        """None for a visitor with the cookie; a visitor with the printed link gets the cookie."""
+        """Return None if the request has the cookie. A request with the token gets the cookie."""
         pairs = parse_qsl(scope["query_string"].decode("latin-1"), keep_blank_values=True)
         token = dict(pairs).get(TOKEN)
         if token is not None and self._access.accepts_token(token):
             query = urlencode([pair for pair in pairs if pair[0] != TOKEN])
-            # A location that begins with two slashes would lead to another host.
+            # A location that starts with two slashes would redirect to another host.
             path = "/" + scope.get("raw_path", b"/").decode("latin-1").lstrip("/")
             response = RedirectResponse(f"{path}?{query}" if query else path, 303)
-            # Lax, not strict, so that links from elsewhere work, also those of a sandboxed report.
+            # SameSite is lax so that links from other pages work, including sandboxed reports.
             response.set_cookie(
                 self._access.cookie, self._access.key, httponly=True, samesite="lax"
             )
             return response
         if self._access.accepts_key(Request(scope).cookies.get(self._access.cookie, "")):
             return None
-        return _refuse(
-            403, "A token is needed: open the whole link that `splitbrain serve` printed."
+        return _reject(
+            403, "A token is required. Open the full link that `splitbrain serve` printed."
         )
 
 
-def _refuse(status: int, text: str, **headers: str) -> Response:
+def _reject(status: int, text: str, **headers: str) -> Response:
     return PlainTextResponse(f"{text}\n", status, headers)
 
 
@@ -174,7 +176,7 @@ _DISPLAYED_TYPES: Final = frozenset(
 
 
 class ListedFile(msgspec.Struct, frozen=True, kw_only=True):
-    """A file or directory in a list; ``path`` is relative to the store, with slashes."""
+    """A file or directory in a listing. ``path`` is relative to the results directory."""
 
     name: str
     path: str
@@ -184,12 +186,12 @@ class ListedFile(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Listing(msgspec.Struct, frozen=True, kw_only=True):
-    """The files of a directory.
+    """The contents of a directory.
 
     Attributes:
-        files: files and directories, directories first.
-        left_out: how many files are not listed.
-        problem: why the directory cannot be read; empty if it can.
+        files: its entries, directories first.
+        left_out: the number of entries that are not listed.
+        problem: the reason why the directory cannot be read, or empty.
     """
 
     files: tuple[ListedFile, ...] = ()
@@ -198,22 +200,22 @@ class Listing(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class StoreFiles:
-    """A store's directory; ``root`` is its real path."""
+    """The files of a results directory. ``root`` is its real path."""
 
     def __init__(self, store: Path) -> None:
         self.root = Path(os.path.realpath(store))
 
     def real_path(self, path: str) -> Path | None:
-        """The real path of a regular file or a directory; None if there is none in the store."""
+        """Resolve a path, or return None unless it is a regular file or directory inside the root."""
         resolved = resolve_inside(self.root, self.root / path.lstrip("/"))
         return resolved if resolved and (resolved.is_file() or resolved.is_dir()) else None
 
     def store_path(self, real_path: Path) -> str:
-        """The inverse of ``real_path``: the path in the store; empty for the store itself."""
+        """Return the path relative to the root, which is empty for the root itself."""
         return "" if real_path == self.root else real_path.relative_to(self.root).as_posix()
 
     def listing(self, directory: Path) -> Listing:
-        """A directory's files by name, without hidden files and links that lead out of the store."""
+        """List a directory by name, omitting hidden files and links that point outside the root."""
         try:
             names = sorted(name for name in os.listdir(directory) if not name.startswith("."))
         except OSError as error:
@@ -228,7 +230,7 @@ class StoreFiles:
             return None
         try:
             status = path.stat()
-        except OSError:  # deleted meanwhile
+        except OSError:  # deleted since it was listed
             return None
         is_directory = path.is_dir()
         return ListedFile(
@@ -241,7 +243,7 @@ class StoreFiles:
 
 
 def media_type(name: str) -> str:
-    """The media type for a browser, which shows text, pages and images, and saves all other files.
+    """Return a media type with which browsers display text, HTML and images, and save the rest.
 
     >>> [media_type(name) for name in ("report.html", "history.jsonl", "disk.img")]
     ['text/html', 'text/plain', 'application/octet-stream']
@@ -253,7 +255,7 @@ def media_type(name: str) -> str:
 
 
 def _size_text(size: int) -> str:
-    """A number of bytes in a readable unit.
+    """Format a size in bytes with a readable unit.
 
     >>> _size_text(812), _size_text(2_340_000)
     ('812 B', '2.3 MB')

@@ -1,8 +1,8 @@
-"""The live page of a run that is still running: follows its growing history in little memory.
+"""The live page of a run in progress, which follows the growing history in bounded memory.
 
-It shows the anomalies that can be found during the run: a register that is no longer linearizable, a
-broken invariant, a response that a client cannot decode.  The verdict comes from the whole history,
-after the run has ended.
+The page shows the anomalies that can be detected during a run: a register that is no longer
+linearizable, a violated invariant, or a response that a client cannot decode. The verdict is
+computed from the whole history after the run has finished.
 """
 
 from __future__ import annotations
@@ -44,19 +44,19 @@ _FIRST_STEP_NS: Final = 100_000_000
 _SHORTEST_NS: Final = 1e3
 _PER_DECADE: Final = 25
 _BUCKETS: Final = 9 * _PER_DECADE
-"""Latencies from 1 µs to 1000 s, in buckets that are each about a tenth wider than the one before."""
+"""Latency buckets from 1 µs to 1000 s, each about 10% wider than the previous one."""
 _RECENT_NS: Final = 5_000_000_000
 _OPERATIONS_PER_BIN: Final = 40
-"""A percentile of fewer operations means little."""
+"""Percentiles of fewer operations than this are too noisy."""
 
 
 class Recent(msgspec.Struct, frozen=True, kw_only=True):
-    """Figures of the last few seconds.
+    """Figures for the last few seconds.
 
     Attributes:
         rate: successful operations per second.
-        p50_ns: median latency of all completed operations; None if there are none.
-        p99_ns: their 99th percentile.
+        p50_ns: the median latency of all completed operations, or None if there are none.
+        p99_ns: the 99th percentile latency, or None if there are no operations.
     """
 
     rate: float
@@ -65,10 +65,10 @@ class Recent(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class LiveFigures:
-    """Counts by outcome (ok, fail, info), and a latency histogram, for each time step.
+    """Counts by outcome (ok, fail, info) and a latency histogram for each time step.
 
-    Operations are counted in 240 steps, by their completion time.  When the steps are full, they are
-    merged in pairs, so that a run of a week needs no more memory than one of a minute.
+    Operations are counted in 240 steps by completion time. When the steps run out, they are merged
+    in pairs, so a week-long run needs no more memory than a one-minute run.
 
     >>> figures = LiveFigures()
     >>> figures.add([1_000_000, 3_000_000], [1_000_000, 2_000_000], [0, 0])
@@ -85,14 +85,14 @@ class LiveFigures:
 
     @property
     def totals(self) -> tuple[int, int, int]:
-        """How many operations were ok, failed, or have an unknown outcome."""
+        """The numbers of successful, failed and indeterminate operations."""
         ok, fail, info = self._completed.sum(axis=1).tolist()
         return ok, fail, info
 
     def add(
         self, ends_ns: Sequence[int], latencies_ns: Sequence[int], outcomes: Sequence[int]
     ) -> None:
-        """Count completed operations; ``outcomes`` are indexes of ``report.frame.OUTCOMES``."""
+        """Count completed operations. ``outcomes`` are indexes into ``report.frame.OUTCOMES``."""
         if not ends_ns:
             return
         ends = np.maximum(np.asarray(ends_ns, np.int64), 0)
@@ -111,7 +111,7 @@ class LiveFigures:
             counts[_STEPS // 2 :] = 0
 
     def recent(self, now_ns: int) -> Recent:
-        """Figures of the last full steps, about five seconds; of the first step until it is full."""
+        """Return figures for the complete steps of the last five seconds, or for the first step."""
         last = max(1, min(_STEPS, now_ns // self._step_ns))
         first = max(0, last - -(-_RECENT_NS // self._step_ns))
         seconds = (last - first) * self._step_ns / 1e9
@@ -125,7 +125,7 @@ class LiveFigures:
     def strips(
         self, bands: Sequence[Application], horizon_ns: int, invoked: int
     ) -> list[Strip]:
-        """The report's charts of rates and latencies; none before the first completed operation."""
+        """Return the throughput and latency charts, or nothing until an operation has completed."""
         ended_count = int(self._completed.sum())
         if not ended_count or horizon_ns <= 0:
             return []
@@ -154,7 +154,7 @@ class LiveFigures:
 
 
 def _in_groups(counts: Ints, size: int) -> Ints:
-    """The sums of each ``size`` consecutive rows."""
+    """Sum each group of ``size`` consecutive rows."""
     rows = -(-len(counts) // size) * size
     padded = np.zeros((rows, counts.shape[1]), np.int64)
     padded[: len(counts)] = counts
@@ -163,7 +163,7 @@ def _in_groups(counts: Ints, size: int) -> Ints:
 
 
 def _quantile(histogram: Ints, share: float) -> int | None:
-    """The latency at the nearest rank; None if there are no operations."""
+    """Return a latency percentile by nearest rank, or None if there are no operations."""
     total = int(histogram.sum())
     if not total:
         return None
@@ -180,7 +180,7 @@ def _bucket_latency_ns(index: int) -> int:
 
 
 _BLOCKS_MAX: Final = 12
-"""How much history one request reads: catching up with a long one takes several requests."""
+"""The maximum number of blocks read per request. A long history takes several requests."""
 _FAULTS_MAX: Final = 60
 _ANOMALIES_MAX: Final = 10
 _IDLE_S: Final = 30.0
@@ -188,16 +188,16 @@ _RUNS_MAX: Final = 8
 
 
 class Watch(Protocol):
-    """A check of a run's registers that proceeds in the background while the history grows."""
+    """A background check of a run's registers that keeps up with the growing history."""
 
     def broken_key(self) -> str | None:
-        """The key that is not linearizable, if any.  Raises EOFError once the check has ended."""
+        """Return a key that is not linearizable, if any. Raise EOFError once the check has ended."""
 
     def close(self) -> None: ...
 
 
 StartWatch = Callable[[TestSpec, Path], Watch | None]
-"""Starts the check of a run directory; returns None if that run cannot be checked before it ends."""
+"""Starts checking a run directory, or returns None if the run cannot be checked live."""
 
 
 class Notice(msgspec.Struct, frozen=True):
@@ -212,16 +212,16 @@ class LiveStatus(msgspec.Struct, frozen=True, kw_only=True):
 
     Attributes:
         phase: start, main, heal, final or end.
-        now_ns: time of the last event.
-        planned_s: length of the main phase.
-        behind: the history has more to read.
-        totals: how many operations were ok, failed, or have an unknown outcome.
-        recent: figures of the last seconds.
-        in_force: faults that are not healed yet.
-        faults: the latest faults.
-        anomalies: the latest anomalies, newest first.
-        crashes: nodes that crashed by themselves, newest first.
-        strips: charts.
+        now_ns: the time of the last event.
+        planned_s: the planned length of the main phase.
+        behind: whether part of the history has not been read yet.
+        totals: the numbers of successful, failed and indeterminate operations.
+        recent: figures for the last few seconds.
+        in_force: the active faults.
+        faults: the most recent faults.
+        anomalies: the most recent anomalies, newest first.
+        crashes: unexpected node crashes, newest first.
+        strips: the charts.
     """
 
     phase: str
@@ -249,11 +249,11 @@ class LiveStatus(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class LiveRun:
-    """Follows one run directory, for several requests at once.
+    """Follows one run directory. It can be shared by concurrent requests.
 
     Args:
-        directory: the run's directory.  Files that do not exist yet are opened later.
-        start_watch: None if registers are not to be checked.
+        directory: the run directory. Files that do not exist yet are opened later.
+        start_watch: starts the live check of registers, or None to disable it.
     """
 
     def __init__(self, directory: Path, start_watch: StartWatch | None = None) -> None:
@@ -273,7 +273,7 @@ class LiveRun:
         self.last_viewed_s = 0.0
 
     def close(self) -> None:
-        """Close the run's files, and stop the check that runs in the background."""
+        """Close the run's files and stop the background check."""
         with self._lock:
             for resource in (self._history, self._watch):
                 if resource is not None:
@@ -283,7 +283,7 @@ class LiveRun:
         """Read the new part of the history, and return the run's state.
 
         Raises:
-            MsgspecError: a line of the history is not an event.
+            MsgspecError: a line of the history is not a valid event.
         """
         with self._lock:
             self._open_files()
@@ -326,7 +326,7 @@ class LiveRun:
                 self._anomalies.append(Notice(self._now_ns, f"{key} is not linearizable"))
 
     def _read(self) -> bool:
-        """Read new events; True if there are more to read."""
+        """Read new events, and return whether more remain."""
         for _ in range(_BLOCKS_MAX):
             ops = self._history.read_block() if self._history is not None else []
             if not ops:
@@ -366,7 +366,7 @@ class LiveRun:
             self._faults.setdefault(name, []).append(op)
 
     def _bands(self) -> tuple[Application, ...]:
-        """The latest faults, and all that are in force; older ones are forgotten."""
+        """Return the recent and the active faults, and discard older ones."""
         ops = sorted(
             (op for ops in self._faults.values() for op in ops), key=lambda op: op.index
         )
@@ -386,7 +386,7 @@ class LiveRun:
 
 
 class LiveRuns:
-    """The running tests that somebody watches; one that nobody has viewed for a while is closed."""
+    """The running tests that are being viewed. A run that is no longer viewed is closed."""
 
     def __init__(self, start_watch: StartWatch | None) -> None:
         self._start_watch = start_watch

@@ -1,4 +1,4 @@
-"""Listens at an address, and serves a store there until a signal stops it."""
+"""Listens on an address and serves a results directory until stopped by a signal."""
 
 from __future__ import annotations
 
@@ -24,18 +24,18 @@ from splitbrain.results.store_index.index import StoreIndex
 
 _GRACE_S: Final = 1
 _READ_AFTER_S: Final = 1.0
-"""When to read the whole store in advance, so that the first search is fast.
+"""The delay before all entries are read in the background, to make the first search fast.
 
-The first page needs only names, and should not wait for that.
+The first page needs only directory names, and should not have to wait for this.
 """
 
 
 class ServerAddress(msgspec.Struct, frozen=True, kw_only=True):
-    """The address at which a store is served.
+    """The address at which a results directory is served.
 
     Attributes:
-        link: a URL that opens the store, with the token if one is needed.
-        all_addresses: the server listens on all addresses of this machine.
+        link: the URL to open, including the token if one is required.
+        all_addresses: whether the server listens on all interfaces.
     """
 
     link: str
@@ -52,24 +52,26 @@ def serve_store(
     announce: Callable[[ServerAddress], None],
     start_watch: StartWatch,
 ) -> None:
-    """Serve a store until SIGINT or SIGTERM.
+    """Serve a results directory until SIGINT or SIGTERM.
 
     Args:
-        store: the store's directory.
-        host: host name or address to listen at.
-        port: port to listen at; 0 for any free one.
-        token: the token that visitors need.  If it is empty, a new one is made, unless only this
-            machine can reach the server: then none is needed.
-        allowed_hosts: further host names of the server, such as a proxy's.
-        announce: called once the server listens, to tell the user its address.
-        start_watch: checks the registers of a run while its live page is open.
+        store: the results directory.
+        host: the host name or address to listen on.
+        port: the port to listen on, or 0 for any free port.
+        token: the token that visitors must present. If it is empty, one is generated, unless the
+            server is reachable only from this machine.
+        allowed_hosts: additional host names for the server, such as that of a proxy.
+        announce: called with the address once the server is listening.
+        start_watch: starts checking a run's registers while its live page is open.
 
     Raises:
-        RequestError: the store or the host does not exist.
-        HostError: the port is taken, or not allowed.
+        RequestError: the directory does not exist, or the host cannot be resolved.
+        HostError: the port is in use or not permitted.
     """
     if not store.is_dir():
-        raise RequestError(f"{store}: no such directory; name the store with --store DIR")
+        raise RequestError(
+            f"{store}: no such directory. Specify the results directory with --store DIR"
+        )
     with _listen(host, port) as listener:
         address, port = listener.getsockname()[:2]
         if allowed_hosts or not is_loopback(address):
@@ -94,7 +96,7 @@ def serve_store(
 
 
 def _serve(views: StoreViews, access: Access, listener: socket.socket) -> None:
-    """Serve until a signal; uvicorn raises it again after the shutdown."""
+    """Serve until a signal arrives. Uvicorn raises the signal again after shutting down."""
     config = uvicorn_config(application(views, access), grace_s=_GRACE_S)
     index_timer = threading.Timer(_READ_AFTER_S, views.search, ["kind:run"])
     index_timer.daemon = True
@@ -119,16 +121,25 @@ def _listen(host: str, port: int) -> socket.socket:
             host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
         )[0]
     except (socket.gaierror, UnicodeError) as error:
-        raise RequestError(f"--host {host}: this machine knows no such host") from error
+        raise RequestError(f"--host {host}: cannot resolve this host name") from error
     try:
         return listen((str(address[0]), port), family)
     except OSError as error:
-        raise HostError(_refusal(host, port, error)) from error
+        raise HostError(_listen_error(host, port, error)) from error
 
 
-def _refusal(host: str, port: int, error: OSError) -> str:
+def _listen_error(host: str, port: int, error: OSError) -> str:
     if error.errno == errno.EADDRINUSE:
-        return f"port {port} of {host} is taken; choose another one with --port, or 0 for any"
+        return (
+            f"port {port} on {host} is already in use. Choose another with --port, or use "
+            "--port 0 for any free port"
+        )
     if error.errno == errno.EADDRNOTAVAIL:
-        return f"{host} is no address of this machine; --host 0.0.0.0 listens on all of them"
-    return f"cannot listen at {host}, port {port}: {error.strerror}; choose another with --port"
+        return (
+            f"{host} is not an address of this machine. Use --host 0.0.0.0 to listen on all "
+            "interfaces"
+        )
+    return (
+        f"cannot listen on {host}, port {port}: {error.strerror}. Choose another port with "
+        "--port"
+    )

@@ -1,4 +1,4 @@
-"""A search index of a store: its runs, drills, experiments and hunts, newest first.
+"""A search index of the runs, drills, experiments and hunts in a results directory.
 
 index = StoreIndex(Path("store"))
 index.refresh()

@@ -1,7 +1,8 @@
-"""Reads what lists show of a run, a drill, an experiment or a hunt, from its small files.
+"""Reads the summary of a run, drill, experiment or hunt for lists, from its small files only.
 
-Histories are not read: the sentence and the figures of a run are in its ``result.json``.  If an older
-version wrote that file, it has only the verdict, from which a shorter sentence is made.
+Histories are not read, because the text of a run's verdict and its figures are in ``result.json``.
+If an older version wrote that file without them, the text is generated from the checkers' results
+alone.
 """
 
 from __future__ import annotations
@@ -25,39 +26,42 @@ from splitbrain.results.runs import CI_FILE, read_ci_job, read_spec
 from splitbrain.results.store_index.walk import LEADS_OUT, Location, leads_out, resolve_inside
 from splitbrain.results.stored_result import StoredResult
 from splitbrain.results.text import plural
-from splitbrain.results.verdict_text import verdict_sentence
+from splitbrain.results.verdict_text import verdict_text
 
 _T = TypeVar("_T")
 _TAIL_BYTES: Final = 16 * 1024
 _ADDRESS_OPTIONS: Final = ("endpoints", "hosts")
-"""Options with the addresses of servers, which may change from run to run."""
-NEVER_ENDED: Final = "it never ended"
+"""Options that hold server addresses, which may change from run to run."""
+NEVER_ENDED: Final = "did not finish"
 
 
 class StoreEntry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
-    """One run, drill, experiment or hunt of a store, as lists show it.
+    """The summary of one run, drill, experiment or hunt, as shown in lists.
 
     Attributes:
         kind: ``run``, ``drill``, ``experiment``, ``hunt``, or ``unreadable``.
-        path: relative to the store, with slashes, such as ``register/20261222T044440.123``.
-        part_of: the path of the drill, experiment or hunt that it belongs to; empty for others.
-        name: the workload of a run; the name of a drill, an experiment or a hunt.
-        time_s: when it began, in seconds since 1970; of a hunt, when it last learnt something.
-        verdict: ``valid``, ``invalid`` or ``unknown``; of a drill ``passed`` or ``failed``; empty
-            while it runs, and if it never ended.
-        running: a process of this machine is at work on it.
-        sentence: the verdict in a sentence, as the command line prints it.
-        system: what was tested; of a drill all of them, with commas.
-        substrate: where its nodes were: ``sim``, ``local``, ``netns``, ``docker``, ``ssh``.
-        faults: the kinds of faults that were asked for.
-        bug: a seeded bug.
-        settings: other settings of a run, in words: runs that differ in them are not compared.
-        commit: of the tested code, as CI told it.
-        operations: how many clients invoked.
+        path: the path relative to the results directory, such as ``register/20261222T044440.123``.
+        part_of: the path of the drill, experiment or hunt that it belongs to, if any.
+        name: the workload of a run, or the name of a drill, experiment or hunt.
+        time_s: the start time as a Unix timestamp. For a hunt, this is the time of the last update.
+        verdict: ``valid``, ``invalid`` or ``unknown``, or ``passed`` or ``failed`` for a drill. It
+            is empty if the entry is still running or never finished.
+        running: whether a process on this machine is writing to it.
+        sentence: the first line of the verdict.
+        details: the remaining lines of the verdict: the evidence and the totals.
+        system: the tested system. For a drill, this is a comma-separated list.
+        substrate: ``sim``, ``local``, ``netns``, ``docker`` or ``ssh``.
+        faults: the kinds of faults that were requested.
+        bug: the seeded bugs, if any.
+        settings: a description of a run's other settings. Trends only compare runs with equal
+            settings.
+        commit: the tested commit, as reported by CI.
+        operations: the number of client operations invoked.
         rate: successful operations per second.
-        p50_ms, p99_ms: latency of successful operations.
-        has_report: it has a page of its own, ``report.html`` or ``index.html``.
-        problem: why it cannot be read, or what is missing.
+        p50_ms: the median latency of successful operations.
+        p99_ms: the 99th percentile latency of successful operations.
+        has_report: whether it has a ``report.html`` or ``index.html``.
+        problem: the reason why it cannot be read, or what is missing.
     """
 
     kind: str
@@ -68,6 +72,7 @@ class StoreEntry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, 
     verdict: str = ""
     running: bool = False
     sentence: str = ""
+    details: tuple[str, ...] = ()
     system: str = ""
     substrate: str = ""
     faults: tuple[str, ...] = ()
@@ -85,9 +90,9 @@ class StoreEntry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, 
 
 
 def read_entry(store: Path, location: Location) -> StoreEntry:
-    """The entry at a location; of kind ``unreadable`` if it is damaged, or of a newer version.
+    """Read the entry at a location. A damaged or too new entry has the kind ``unreadable``.
 
-    ``store`` is a real path.  No file outside of it is read.
+    ``store`` must be a real path. No file outside it is read.
     """
     directory = store / location.path
     entry = StoreEntry(
@@ -112,24 +117,24 @@ def read_entry(store: Path, location: Location) -> StoreEntry:
 
 
 class _Unreadable(Exception):
-    """A file cannot be read; the message says why."""
+    """A file cannot be read. The message gives the reason."""
 
 
 class _Files(msgspec.Struct, frozen=True):
-    """The files of a directory in the store."""
+    """The files of one entry in the results directory."""
 
     store: Path
     directory: Path
 
     def path(self, name: str) -> Path:
-        """The path of a file; raises _Unreadable if it leads out of the store."""
+        """Return the path of a file, or raise ``_Unreadable`` if it links outside the results."""
         path = self.directory / name
         if leads_out(self.store, path):
             raise _Unreadable(f"{name} {LEADS_OUT}")
         return path
 
     def has(self, name: str) -> bool:
-        """Whether it is a regular file in the store."""
+        """Whether the name refers to a regular file inside the results directory."""
         path = self.directory / name
         return not leads_out(self.store, path) and path.is_file()
 
@@ -167,6 +172,7 @@ class _ListedResult(msgspec.Struct):
 
     verdict: str
     sentence: str = ""
+    details: tuple[str, ...] = ()
     figures: Mapping[str, float] = {}
     checkers: _Checkers = _Checkers()
 
@@ -211,9 +217,9 @@ def _fault_names(spec: TestSpec) -> tuple[str, ...]:
 
 
 def _settings_text(spec: TestSpec) -> str:
-    """The number of nodes, the load, the duration and the options.
+    """Describe the number of nodes, the load, the duration and the options.
 
-    Under ``--nemesis all`` the seed draws the options, so they are no settings of the user.
+    With ``--nemesis all``, options are chosen at random from the seed, so they are omitted.
     """
     has_drawn_options = RotationOptions.of(spec).rotation is not None
     options = (
@@ -224,7 +230,7 @@ def _settings_text(spec: TestSpec) -> str:
     parts = (
         plural(len(spec.nodes), "node"),
         plural(spec.concurrency, "worker"),
-        f"{spec.rate_hz:g}/s" if spec.rate_hz else "as fast as they can",
+        f"{spec.rate_hz:g}/s" if spec.rate_hz else "no rate limit",
         f"{spec.time_limit_s:g} s",
         spec.topology,
         *options,
@@ -234,10 +240,14 @@ def _settings_text(spec: TestSpec) -> str:
 
 def _result_fields(path: Path, spec: TestSpec) -> dict[str, Any]:
     result = _decode(path, _ListedResult)
-    sentence = result.sentence or verdict_sentence(_decode(path, StoredResult), spec=spec)
+    sentence, details = result.sentence, result.details
+    if not sentence:
+        text = verdict_text(_decode(path, StoredResult), spec=spec)
+        sentence, details = text.sentence, text.details
     return {
         "verdict": result.verdict,
         "sentence": sentence,
+        "details": details,
         "operations": result.checkers.stats.stats.total.invoke,
         "rate": result.figures.get("throughput"),
         "p50_ms": result.figures.get("p50-ms"),
@@ -250,7 +260,7 @@ class _Event(msgspec.Struct):
 
 
 def _last_time_s(files: _Files) -> float:
-    """The time of the last event; 0 if it cannot be read."""
+    """Return the time of the last event, or 0 if it cannot be read."""
     try:
         with files.path("history.jsonl").open("rb") as file:
             file.seek(max(0, os.fstat(file.fileno()).st_size - _TAIL_BYTES))
@@ -327,12 +337,15 @@ def _hunt_fields(files: _Files) -> dict[str, Any]:
     hunts = _decode(files.path("hunt.json"), _Hunts)
     findings = [finding for finding in hunts.findings.values() if not finding.gone]
     latest = max(findings, key=lambda finding: finding.last_seen, default=None)
-    sentence = f"{plural(hunts.runs, 'run')}: {plural(len(findings), 'finding')}"
+    sentence = f"{plural(len(findings), 'finding')} in {plural(hunts.runs, 'run')}"
     return {
         "name": files.directory.name,
-        # Runs without a finding may have been undecided, so there is no verdict "valid".
+        # A hunt is never "valid", because runs without a finding may have been undecided.
         "verdict": "invalid" if findings else "",
-        "sentence": sentence if latest is None else f"{sentence}; {latest.sentence}",
+        "sentence": sentence
+        if latest is None
+        else f"{sentence}; the latest is {latest.sentence}",
+        "details": () if latest is None else latest.details,
         "system": ", ".join(dict.fromkeys(finding.spec.system for finding in findings)),
         "duration_s": hunts.simulated_s,
     }

@@ -1,9 +1,9 @@
-"""The index of a results directory: search, single entries, series of runs, and their cache.
+"""The cached index of a results directory, for search, single entries and series of runs.
 
-The results directory remains the only source of truth.  A cached entry is valid only while the
-fingerprint of its directory is unchanged, and a cache file that is damaged or written by another
-version is ignored.  The file is replaced atomically, so it needs no lock.  If it cannot be written,
-the next process reads the results directory again.
+The results directory remains the only source of truth. A cached entry is valid only while the
+fingerprint of its directory is unchanged, and a cache file that is damaged or from another version
+is ignored. The file is replaced atomically, so it needs no lock. If it cannot be written, the next
+process reads the results directory again.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ _DIGEST_BYTES: Final = 32
 
 
 class IndexedEntry(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A location, what was read there, and the text in which a query finds words."""
+    """A location, the entry that was read from it, and the entry's searchable text."""
 
     location: Location
     entry: StoreEntry
@@ -40,11 +40,11 @@ class IndexedEntry(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Cache:
-    """The cache file of one store.
+    """The cache file for one results directory.
 
     Args:
-        store: the directory of the store.
-        directory: the directory of cache files; None: in the user's cache directory.
+        store: the results directory.
+        directory: where cache files are kept, or None for the user's cache directory.
     """
 
     def __init__(self, store: Path, directory: Path | None) -> None:
@@ -53,7 +53,7 @@ class Cache:
         self._file = self._directory / f"{name}.index"
 
     def read(self) -> Sequence[IndexedEntry]:
-        """The cached entries; none if the file is not valid."""
+        """Return the cached entries, or nothing if the file is not valid."""
         try:
             data = self._file.read_bytes()
             content = memoryview(data)[_DIGEST_BYTES:]
@@ -64,7 +64,7 @@ class Cache:
             return ()
 
     def write(self, items: Sequence[IndexedEntry]) -> None:
-        """Replace the file, if that is possible, and remove files that were not used for long."""
+        """Replace the file if possible, and remove cache files that have long been unused."""
         content = msgspec.msgpack.encode(items)
         with contextlib.suppress(OSError, HostError):
             self._directory.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -83,7 +83,7 @@ def _digest(content: bytes | memoryview) -> bytes:
 
 @cache
 def _version() -> bytes:
-    """A hash of the code that reads entries: other code may have read them differently."""
+    """Hash the code that reads entries, so that a change to it invalidates the cache."""
     sources = (file.read_bytes() for file in sorted(Path(__file__).parent.glob("*.py")))
     return hashlib.sha256(b"".join([splitbrain.__version__.encode(), *sources])).digest()
 
@@ -92,10 +92,10 @@ class SearchPage(msgspec.Struct, frozen=True, kw_only=True):
     """One page of search results, newest first.
 
     Attributes:
-        total: how many entries there are on all pages.
-        page: the number of this page, from 1.
-        pages: how many pages there are, at least one.
-        problem: why the query is invalid; then there are no entries.
+        total: the number of entries on all pages.
+        page: the number of this page, starting at 1.
+        pages: the number of pages, at least 1.
+        problem: the error if the query is invalid, in which case there are no entries.
     """
 
     entries: tuple[StoreEntry, ...]
@@ -118,14 +118,14 @@ class _LazyEntry:
         self._indexed = indexed
 
     def indexed(self) -> IndexedEntry:
-        """The entry as it was read."""
+        """Return the entry as it was when first read."""
         if self._indexed is None:
             entry = read_entry(self._store, self.location)
             self._indexed = IndexedEntry(self.location, entry, text_of(entry))
         return self._indexed
 
     def current(self) -> IndexedEntry:
-        """The entry as it is now: without a verdict it may still be running."""
+        """Return the entry, checking whether one without a verdict is still running."""
         indexed = self.indexed()
         entry = indexed.entry
         if entry.verdict or entry.kind not in ("run", "drill", "experiment"):
@@ -143,14 +143,14 @@ def _age_order(lazy_entry: _LazyEntry) -> tuple[float, str]:
 
 
 class StoreIndex:
-    """Finds runs, drills, experiments and hunts of a store.  Threads may share it.
+    """Finds the runs, drills, experiments and hunts in a results directory. It is thread-safe.
 
-    The first page of a store needs only the names of its directories.  A search reads all new
-    entries, and caches them for the next process.
+    Listing the first page requires only directory names. A search reads all new entries, and caches
+    them for the next process.
 
     Args:
-        store: the directory; nothing is written into it.
-        cache: the directory of the cache; None: in the user's cache directory.
+        store: the results directory, which is never modified.
+        cache: the cache directory, or None for the user's cache directory.
     """
 
     def __init__(self, store: Path, *, cache: Path | None = None) -> None:
@@ -162,7 +162,7 @@ class StoreIndex:
         self._lock = threading.Lock()
 
     def refresh(self) -> None:
-        """Find new and changed entries; this is quick if there are few."""
+        """Find new and changed entries. This is fast if there are few of them."""
         with self._lock:
             entries = self._by_path
             if entries is None:
@@ -186,9 +186,9 @@ class StoreIndex:
                 self._by_path = by_path
 
     def search(self, query: str = "", *, page: int = 1, size: int = 50) -> SearchPage:
-        """The entries that match a query, see ``query``.
+        """Return the entries that match a query. See ``query`` for the syntax.
 
-        An empty query leaves out runs that belong to a drill, an experiment or a hunt.
+        An empty query omits runs that belong to a drill, an experiment or a hunt.
         """
         try:
             terms = parse(query)
@@ -220,7 +220,7 @@ class StoreIndex:
         return None if lazy_entry is None else lazy_entry.current().entry
 
     def series(self, *, kind: str, name: str, system: str = "") -> Sequence[StoreEntry]:
-        """All entries of one kind and name, and of one system if it is given; the oldest first."""
+        """Return all entries of one kind and name, and optionally one system, oldest first."""
         entries = (indexed.entry for _, indexed in reversed(self._indexed_entries()))
         return [
             entry
@@ -234,7 +234,7 @@ class StoreIndex:
         return self._newest_first
 
     def _indexed_entries(self) -> list[tuple[_LazyEntry, IndexedEntry]]:
-        """All entries, read from the store where the cache has none; new ones are cached."""
+        """Return all entries, reading and caching those that are not cached yet."""
         items = [(lazy_entry, lazy_entry.current()) for lazy_entry in self._entries()]
         with self._lock:
             cacheable = [

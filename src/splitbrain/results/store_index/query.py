@@ -1,14 +1,14 @@
-"""Queries that find runs.
+"""The syntax of search queries.
 
-    register etcd                words, or prefixes of words, in any order
-    "stale read"                 words in this order
-    system:etcd fault:partition  fields; a star at the end stands for anything
-    -verdict:valid               excludes these
+    register etcd                words or word prefixes, in any order
+    "stale read"                 an exact phrase
+    system:etcd fault:partition  fields; a trailing * matches any suffix
+    -verdict:valid               a leading minus excludes matches
 
 Case and punctuation are ignored.
 
     >>> entry = StoreEntry(kind="run", path="register/1", name="register", verdict="invalid",
-    ...                    sentence="INVALID: a stale read of key 17.", system="etcd", seed=7)
+    ...                    sentence="INVALID: stale read on key 17", system="etcd", seed=7)
     >>> [matches(parse(query), entry, text_of(entry)) for query in
     ...  ("stale etcd", '"key 17" -system:redis', "verdict:valid", "seed:7*", "-stale")]
     [True, True, False, True, False]
@@ -24,7 +24,7 @@ from typing import Final
 import msgspec
 
 from splitbrain.results.store_index.entries import StoreEntry
-from splitbrain.results.text import shorten, utc_text
+from splitbrain.results.text import shorten, split_details, utc_text
 
 FIELDS: Final[Mapping[str, Callable[[StoreEntry], Iterable[str]]]] = {
     "kind": lambda entry: (entry.kind,),
@@ -40,7 +40,7 @@ FIELDS: Final[Mapping[str, Callable[[StoreEntry], Iterable[str]]]] = {
     "date": lambda entry: (utc_text(entry.time_s, "%Y-%m-%dT%H:%M:%S"),),
     "in": lambda entry: (entry.part_of, entry.path),
 }
-"""The values of each field; a run without faults has an empty one, which ``fault:""`` finds."""
+"""The values of each field. A run without faults has an empty value, matched by ``fault:""``."""
 _PREFIX_FIELDS: Final = frozenset({"commit", "date", "in"})
 """Fields that always match by prefix."""
 _TERM: Final = re.compile(r'(-?)(?:([a-zA-Z]+):(?=\S))?(?:"([^"]*)("?)|(\S+))')
@@ -49,13 +49,13 @@ _LENGTH_MAX: Final = 2_000
 
 
 class Term(msgspec.Struct, frozen=True):
-    """One condition.
+    """One search term.
 
     Attributes:
-        field: empty for words anywhere.
-        value: normalized for the comparison.
-        is_prefix: more may follow the value.
-        is_negated: entries that match are excluded.
+        field: the field to match, or empty to match words anywhere.
+        value: the normalized value.
+        is_prefix: whether the value only has to be a prefix.
+        is_negated: whether matching entries are excluded.
     """
 
     field: str
@@ -65,20 +65,20 @@ class Term(msgspec.Struct, frozen=True):
 
 
 class BadQuery(ValueError):
-    """The query is invalid; the message says why."""
+    """The query is invalid. The message gives the reason."""
 
 
 def parse(query: str) -> Sequence[Term]:
-    """The conditions of a query; none if it is empty.
+    """Parse a query into terms. An empty query has none.
 
     Raises:
-        BadQuery: it is invalid.
+        BadQuery: the query is invalid.
     """
     if len(query) > _LENGTH_MAX:
-        raise BadQuery(f"a query has at most {_LENGTH_MAX} characters")
+        raise BadQuery(f"the query is too long: the limit is {_LENGTH_MAX} characters")
     terms = [term for match in _TERM.finditer(query) if (term := _term(match)) is not None]
     if not terms and query.strip():
-        raise BadQuery(f"there is no word in {shorten(query.strip(), 40)}")
+        raise BadQuery(f"the query {shorten(query.strip(), 40)} contains no words")
     return terms
 
 
@@ -94,11 +94,13 @@ def _term(match: re.Match[str]) -> Term | None:
     name = field.lower()
     if name not in FIELDS:
         similar = get_close_matches(name, FIELDS, 1)
-        remedy = f"did you mean {similar[0]}?" if similar else f"there are {', '.join(FIELDS)}"
+        remedy = (
+            f"did you mean {similar[0]}?" if similar else f"the fields are {', '.join(FIELDS)}"
+        )
         text = match[0].removeprefix("-").replace('"', "")
         raise BadQuery(
-            f"there is no field {shorten(field, 40)} ({remedy}); "
-            f'to find the text, put it in quotation marks: "{shorten(text, 40)}"'
+            f"unknown field {shorten(field, 40)} ({remedy}). "
+            f'To search for this text, quote it: "{shorten(text, 40)}"'
         )
     value = (quoted if unquoted is None else unquoted).casefold()
     has_star = unquoted is not None and value.endswith("*")
@@ -107,7 +109,7 @@ def _term(match: re.Match[str]) -> Term | None:
 
 
 def matches(terms: Iterable[Term], entry: StoreEntry, text: str) -> bool:
-    """Whether an entry matches all terms; ``text``: see ``text_of``."""
+    """Whether an entry matches all terms. ``text`` is the result of ``text_of``."""
     return all(_matches_term(term, entry, text) != term.is_negated for term in terms)
 
 
@@ -121,12 +123,14 @@ def _matches_term(term: Term, entry: StoreEntry, text: str) -> bool:
 
 
 def text_of(entry: StoreEntry) -> str:
-    """The text in which words are searched, each word after a space.
+    """Return an entry's searchable text, with a space before each word.
 
-    Paths and commits are left out: they are full of digits, so that every number would find some.
+    Paths, commits and totals are omitted, because they are full of digits and would match almost any
+    number.
     """
     parts = [entry.kind, entry.name, entry.system, entry.substrate, *entry.faults, entry.bug]
-    parts += [entry.verdict, entry.sentence, entry.problem]
+    evidence, _ = split_details(entry.details)
+    parts += [entry.verdict, entry.sentence, *(text for _, text in evidence), entry.problem]
     return f" {_normalized(' '.join(parts))}"
 
 

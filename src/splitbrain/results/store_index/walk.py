@@ -1,19 +1,19 @@
-"""Finds the runs, drills, experiments and hunts in a store without reading them.
+"""Finds the runs, drills, experiments and hunts in a results directory without reading them.
 
-The files in a directory tell its kind: a run has a ``spec.json``, a drill a ``drill.json``.  Runs of a
-drill, an experiment or a hunt are in its ``runs``.  Other directories only hold further directories, so
-that a directory with the stores of many CI jobs is a store, too.
+The files in a directory determine its kind: a run has a ``spec.json``, and a drill has a
+``drill.json``. The runs of a drill, experiment or hunt are in its ``runs`` subdirectory. Other
+directories are searched recursively, so a directory with the results of many CI jobs also works.
 
-Each location has a *fingerprint* that changes with its content.  It consists of inode and ctime of
-the directory, whose ctime changes when a file in it is replaced, and of the file with the verdict,
-which may have been overwritten in place.  Copying or unpacking files never sets a ctime back.  If a
-location has changed within the last seconds, it may change again within the same tick of a coarse
-clock.  Then it has no fingerprint, and is read again next time.  The same holds if the file is a link,
-whose target can change unnoticed.
+Each location has a *fingerprint* that changes with its content. It consists of the inode and ctime
+of the directory, which change when a file in it is replaced, and those of the file with the
+verdict, which may have been overwritten in place. Copying or unpacking files never sets a ctime
+back. A location that changed in the last few seconds could change again within one tick of a coarse
+clock, so it gets no fingerprint and is read again next time. The same applies if the file is a
+symbolic link, whose target can change unnoticed.
 
-A results directory may be an archive from an untrusted source, and its pages may be shown to others.
-Symbolic links that lead out of it are therefore never followed.  Links within it, such as ``latest``,
-work.
+A results directory may be an archive from an untrusted source, and its pages may be shown to other
+people. Symbolic links that point outside it are therefore never followed. Links within it, such as
+``latest``, work.
 """
 
 from __future__ import annotations
@@ -37,30 +37,30 @@ KINDS: Final = {
     "experiment.json": "experiment",
     "hunt.json": "hunt",
 }
-"""The file that shows the kind of a directory."""
+"""The file that identifies each kind of directory."""
 _WATCHED_FILES: Final = {
     **{kind: (name,) for name, kind in KINDS.items()},
     "run": ("result.json", "history.jsonl"),
 }
-"""The file that is part of the fingerprint: the first of these that exists."""
+"""For each kind, the first of these files that exists is part of the fingerprint."""
 DEPTH_MAX: Final = 6
 """How many levels of directories are searched."""
 _SETTLED_NS: Final = 2_000_000_000
-"""The coarsest clock of a file system."""
-_FOREIGN: Final = "splitbrain did not make it: there is no run, drill, experiment or hunt in it"
-_INCOMPLETE: Final = "it has no spec.json or drill.json: it was cut short, or copied in part"
+"""The coarsest timestamp resolution of any file system."""
+_FOREIGN: Final = "not created by splitbrain: it contains no run, drill, experiment or hunt"
+_INCOMPLETE: Final = "no spec.json or drill.json: it was interrupted or only partly copied"
 
 
 class Location(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The directory of an entry.
 
     Attributes:
-        path: relative to the store, with slashes.
-        kind: as in a ``StoreEntry``.
-        part_of: the path of the directory whose ``runs`` hold it.
-        time_s: when it began, by its name; else when its file was last written.
-        fingerprint: see the module; empty if what is there must be read again.
-        problem: why nothing can be read there.
+        path: the path relative to the results directory, with forward slashes.
+        kind: as in ``StoreEntry``.
+        part_of: the path of the directory whose ``runs`` subdirectory contains it.
+        time_s: the start time according to its name, or else the modification time of its file.
+        fingerprint: described in the module docstring. It is empty if the entry must be read again.
+        problem: the reason why the directory cannot be read.
     """
 
     path: str
@@ -72,11 +72,12 @@ class Location(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Walk:
-    """One walk through a store.
+    """One traversal of a results directory.
 
     Args:
-        store: its directory.
-        earlier_locations: those of an earlier walk, by path; unchanged ones are returned again.
+        store: the results directory.
+        earlier_locations: the locations from an earlier traversal, by path. Unchanged ones are
+            reused.
     """
 
     def __init__(self, store: Path, earlier_locations: Mapping[str, Location]) -> None:
@@ -85,7 +86,7 @@ class Walk:
         self._now_ns = time.time_ns()
 
     def locations(self) -> list[Location]:
-        """All locations, unordered; if the store itself is a run or a drill, its path is empty."""
+        """Return all locations, unordered. If the root is itself an entry, its path is empty."""
         name = os.path.basename(os.path.realpath(self._store))
         try:
             item_locations = self._item_locations("", name, "", os.stat(self._store))
@@ -94,7 +95,7 @@ class Walk:
         return item_locations or self._locations_below("", "", DEPTH_MAX)
 
     def _locations_below(self, parent: str, part_of: str, depth: int) -> list[Location]:
-        """The locations in a directory that only holds others; links are not followed."""
+        """Return the locations below a plain directory, without following links."""
         if parent and os.path.islink(f"{self._store}/{parent}"):
             return []
         try:
@@ -105,12 +106,12 @@ class Walk:
                     if not entry.name.startswith(".") and entry.is_dir(follow_symlinks=False)
                 ]
         except FileNotFoundError:
-            return []  # removed meanwhile
+            return []  # removed during the traversal
         except OSError as error:
             problem = f"cannot be opened: {error.strerror}"
             return [_unreadable(parent or ".", part_of, problem)]
         locations: list[Location] = []
-        # Archives and artifacts may hold a copy of the run instead of the link ``latest``.
+        # Archives and CI artifacts may contain a copy of the run instead of the ``latest`` link.
         latest_copies = [entry for entry in directories if entry.name == "latest"]
         for entry in directories:
             if entry.name != "latest":
@@ -122,17 +123,19 @@ class Walk:
     def _locations_at(
         self, entry: os.DirEntry[str], parent: str, part_of: str, depth: int
     ) -> list[Location]:
-        """The location of a directory, and those in it."""
+        """Return the location of a directory and the locations inside it."""
         path = f"{parent}/{entry.name}" if parent else entry.name
         try:
             status = entry.stat(follow_symlinks=False)
             path.encode()
         except OSError:
-            return []  # removed meanwhile
+            return []  # removed during the traversal
         except UnicodeEncodeError:
             printable_path = os.fsencode(path).decode(errors="replace")
             return [
-                _unreadable(printable_path, part_of, "its name is not UTF-8", status.st_mtime)
+                _unreadable(
+                    printable_path, part_of, "its name is not valid UTF-8", status.st_mtime
+                )
             ]
         item_locations = self._item_locations(path, entry.name, part_of, status)
         if item_locations:
@@ -150,7 +153,7 @@ class Walk:
     def _item_locations(
         self, path: str, name: str, part_of: str, status: os.stat_result
     ) -> list[Location]:
-        """The location of a run, or of a drill, experiment or hunt with its runs; else none."""
+        """Return the location of an entry and those of its runs, or nothing if it is no entry."""
         fingerprint = (status.st_ctime_ns, status.st_ino)
         earlier = self._earlier_locations.get(path)
         if earlier is None or earlier.fingerprint[:2] != fingerprint:
@@ -182,7 +185,7 @@ class Walk:
         earlier: Location | None,
         time_s: float | None,
     ) -> Location:
-        """The location; ``earlier`` itself if nothing has changed."""
+        """Build the location, or return ``earlier`` if nothing has changed."""
         is_link = False
         for name in _WATCHED_FILES[kind]:
             try:
@@ -216,26 +219,30 @@ def _unreadable(path: str, part_of: str, problem: str, time_s: float = 0.0) -> L
 # --- symbolic links -------------------------------------------------------------------------------
 
 
-LEADS_OUT = "is a link that does not lead to a file in the results directory, so it is not read"
+LEADS_OUT = (
+    "was not read, because it is a link that does not point to a file inside the results "
+    "directory"
+)
 
 
 def resolve_inside(store: Path, path: Path) -> Path | None:
-    """The real path; None if it does not exist or is outside of ``store``, which is a real path."""
+    """Resolve a path, or return None if it is missing or outside ``store`` (a real path)."""
     try:
         # Without ``strict``, a loop or an overlong path leaves the remaining links unresolved.
         real_path = Path(os.path.realpath(path, strict=True))
-    except (OSError, ValueError, RecursionError):  # also a NUL, or a very long chain of links
+    # Also a NUL byte or a very long chain of links
+    except (OSError, ValueError, RecursionError):
         return None
     return real_path if real_path.is_relative_to(store) else None
 
 
 def leads_out(store: Path, path: Path) -> bool:
-    """Whether a path, whose parent is in the store, is a link to something that is not."""
+    """Whether a path inside ``store`` is a link whose target is missing or outside it."""
     return os.path.islink(path) and resolve_inside(store, path) is None
 
 
 def check_run_links(store: Path, directory: Path) -> None:
-    """Raise MalformedFile if one of the JSON files or logs of a run leads out of the store."""
+    """Raise MalformedFile if a run's JSON files or logs link outside the results directory."""
     for parent, pattern in (("", "*.json"), ("", "*.jsonl"), ("", "logs"), ("logs", "*.log")):
         try:
             names = os.listdir(directory / parent)

@@ -1,6 +1,6 @@
-"""Trends: how verdicts and figures of a workload or a drill change from run to run.
+"""Trends: how the verdicts and figures of a workload or drill change from run to run.
 
-The input is the entries of ``results.store_index``; no run directory is opened.
+They are computed from the entries of ``results.store_index``, without opening any run directory.
 """
 
 from splitbrain.results.trends.page import trend_page

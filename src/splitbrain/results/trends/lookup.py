@@ -13,13 +13,15 @@ _NAMES_MAX = 20
 
 
 def find_series(store: Path, name: str, *, system: str = "") -> list[Series]:
-    """The series of a workload, a drill or an experiment, that with the newest run first.
+    """Return the series of a workload, drill or experiment, most recently run first.
 
     Raises:
-        RequestError: the store has no runs of that name.
+        RequestError: the results directory has no runs of that name.
     """
     if not store.is_dir():
-        raise RequestError(f"{store}: there is no such store; name it with --store DIR")
+        raise RequestError(
+            f"{store}: no such directory. Specify the results directory with --store DIR"
+        )
     index = StoreIndex(store)
     index.refresh()
     entries = [
@@ -29,9 +31,9 @@ def find_series(store: Path, name: str, *, system: str = "") -> list[Series]:
     if series:
         return series
     if entries:
-        raise RequestError(f"{store}: no run of {name!r} has ended yet")
+        raise RequestError(f"{store}: no run of {name!r} has finished yet")
     latest = index.search(size=1000).entries
     names = list(dict.fromkeys(entry.name for entry in latest if entry.kind in _KINDS))
     choices = ", ".join(filter(None, names[:_NAMES_MAX])) or "nothing"
     on_system = f" on {system}" if system else ""
-    raise RequestError(f"{store} has no runs of {name!r}{on_system}; it has {choices}")
+    raise RequestError(f"{store} has no runs of {name!r}{on_system}. It contains: {choices}")

@@ -1,8 +1,8 @@
-"""The page of trends: for each series, a chart of its verdicts and figures, and its first bad run.
+"""The trends page, which charts the verdicts and figures of each series.
 
-A chart has a column for each run, the oldest on the left, which links to the run in the web
-application.  Bad runs have a tall mark, good ones a low one and undecided ones a hollow one, so that
-colour is not needed to distinguish them.  The page needs no script and loads nothing.
+A chart has a column for each run, oldest on the left, that links to the run in ``splitbrain
+serve``. Failing runs have a tall mark, passing runs a short one and undecided runs a hollow one, so
+they can be told apart without color. The page is self-contained and needs no JavaScript.
 """
 
 from __future__ import annotations
@@ -33,9 +33,9 @@ from splitbrain.results.trends.text import (
 )
 
 SERIES_MAX = 12
-"""How many series are shown, those that ran last."""
+"""The maximum number of series shown. The most recently run are kept."""
 ROWS_MAX = 100
-"""How many runs of a series are listed, the latest ones."""
+"""The maximum number of runs listed per series. The latest are kept."""
 
 _HERE = "splitbrain.results.trends"
 
@@ -47,13 +47,13 @@ _OUTLIER_FACTOR = 2.0
 
 
 class Chart(msgspec.Struct, frozen=True, kw_only=True):
-    """A drawing of ``WIDTH`` by ``height``, and its texts.
+    """A chart of ``WIDTH`` by ``height``, and its labels.
 
     Attributes:
-        gutter: names of the rows, on the left.
-        scale: the value of each row's upper line, above the line.
-        days: the first and the last run, whose times label the axis.
-        left_out: how many earlier runs are not drawn.
+        gutter: the names of the rows, on the left.
+        scale: the value at the top of each row.
+        days: the first and last run, whose times label the axis.
+        left_out: the number of earlier runs that are not drawn.
     """
 
     height: float
@@ -65,7 +65,7 @@ class Chart(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def link(entry: StoreEntry) -> str:
-    """The address of a run in the web application."""
+    """Return the URL of a run in ``splitbrain serve``."""
     return f"/runs/{quote(entry.path, errors='surrogatepass')}"
 
 
@@ -117,7 +117,7 @@ def _verdict_mark(entry: StoreEntry, column: int, total: int) -> str:
 
 
 def _column(entry: StoreEntry, column: int, total: int, height: float) -> str:
-    """The link that covers all rows, with a description of the run."""
+    """Draw a run's link, which spans all rows and has a description as its tooltip."""
     figures = (
         f"{SHORT[name]} {amount(name, value)}"
         for name in SHORT
@@ -132,7 +132,7 @@ def _column(entry: StoreEntry, column: int, total: int, height: float) -> str:
 
 
 def _scale_max(entries: Sequence[StoreEntry], name: str) -> float:
-    """A round value above all values that are no outliers."""
+    """Return a round number that is at least as large as every value except outliers."""
     values = sorted(value for entry in entries if (value := value_of(entry, name)) is not None)
     usual_max = values[(len(values) * 19 - 1) // 20]
     largest = max(value for value in values if value <= _OUTLIER_FACTOR * usual_max)
@@ -143,7 +143,7 @@ def _scale_max(entries: Sequence[StoreEntry], name: str) -> float:
 def _row(
     series: Series, entries: Sequence[StoreEntry], name: str, scale_max: float
 ) -> Iterator[str]:
-    """A figure's values on a scale from 0 to ``scale_max``, and the medians between its shifts."""
+    """Draw a figure's values from 0 to ``scale_max``, and the medians between its shifts."""
 
     def y(value: float) -> str:
         return number(_HEIGHT * (1 - min(value / scale_max, 1.0)))
@@ -182,9 +182,9 @@ _FUNCTIONS = (
 
 
 def trend_page(entries: Sequence[StoreEntry], *, title: str) -> str:
-    """An HTML page on runs of one name; runs with different settings form separate series."""
+    """Render the page for the runs of one name. Runs with different settings form separate series."""
     series = series_of(entries)
-    # A bad series leads, but not one with a seeded bug, which is bad on purpose.
+    # Feature a failing series first, unless it has a seeded bug and is meant to fail.
     lead = min(series, key=lambda trend: (bool(trend.latest.bug), not trend.bad), default=None)
     style = resource("report.css") + resource("trends.css", _HERE)
     context = {

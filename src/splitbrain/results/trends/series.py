@@ -1,4 +1,4 @@
-"""Series of runs with the same settings: when their verdicts turned bad, and which figures moved."""
+"""Series of runs with the same settings: when they began to fail, and which figures changed."""
 
 from __future__ import annotations
 
@@ -14,20 +14,20 @@ from splitbrain.results.store_index.entries import StoreEntry
 
 GOOD, BAD = ("valid", "passed"), ("invalid", "failed")
 RECOVERY_RUNS = 5
-"""After so many good runs in a row, a bad one counts as a new problem."""
+"""After this many consecutive passing runs, a failure counts as a new problem."""
 
 
 class Trouble(msgspec.Struct, frozen=True, kw_only=True):
-    """Bad runs, among which there may be good ones.
+    """A period of failing runs, which may include some passing ones.
 
     Attributes:
-        before: the last good run before; None if there was none.
-        first: the first bad run.
-        last: the last bad run.
-        good_again: the first good run after that; None if there was none.
-        bad: how many runs were bad, from the first bad one on.
-        decided: how many runs had a verdict in that time.
-        good: how many runs were good since the last bad one.
+        before: the last passing run before the period, or None.
+        first: the first failing run.
+        last: the last failing run.
+        good_again: the first passing run after ``last``, or None.
+        bad: the number of failing runs since ``first``, inclusive.
+        decided: the number of runs with a definite verdict since ``first``, inclusive.
+        good: the number of passing runs since ``last``.
     """
 
     before: StoreEntry | None
@@ -40,15 +40,15 @@ class Trouble(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def same_commit(self) -> bool:
-        """Whether the tested code was the same before and after."""
+        """Whether the last passing run and the first failing run tested the same commit."""
         return self.before is not None and "" != self.first.commit == self.before.commit
 
 
 def trouble_of(entries: Iterable[StoreEntry]) -> Trouble | None:
-    """The latest bad runs of a series, oldest run first; None if none was bad.
+    """Return the latest period of failures in ``entries`` (oldest first), or None.
 
-    A run with another seed may miss a bug, so only ``RECOVERY_RUNS`` good runs in a row end a sequence
-    of bad ones.  The same rule applies to the failed seeds of a drill.
+    A run with a different seed may miss a bug, so it takes ``RECOVERY_RUNS`` consecutive passing
+    runs to end the period. The same rule applies to the failing seeds of a drill.
 
     >>> runs = [StoreEntry(kind="run", path=str(n), verdict=verdict) for n, verdict in
     ...         enumerate(["valid", "valid", "invalid", "unknown", "valid", "invalid"])]
@@ -83,30 +83,30 @@ def trouble_of(entries: Iterable[StoreEntry]) -> Trouble | None:
     return trouble
 
 
-# --- figures that moved ---------------------------------------------------------------------------
+# --- change points --------------------------------------------------------------------------------
 
 
 Floats = npt.NDArray[np.float64]
 
 FIGURES = ("rate", "p50_ms", "p99_ms", "duration_s")
 RUNS_MAX = 400
-"""Of a longer series only the latest runs are tested."""
+"""In a longer series, only this many of the latest runs are tested."""
 LEAST_CHANGE = 0.05
 _CHANCE = 0.01
 _ORDERS = 4_000
 _BATCHES = 20
-"""Random orders are made in batches: all at once would need 50 MB of memory."""
+"""Permutations are generated in batches, because all of them together would take 50 MB."""
 
 
 class Shift(msgspec.Struct, frozen=True, kw_only=True):
-    """A figure that moved.
+    """A lasting change in a figure.
 
     Attributes:
-        figure: its name, as in ``StoreEntry``.
-        before: its median over the runs before, back to the shift before.
-        after: over the runs after, up to the next shift.
-        last: the last run before.
-        first: the first run after.
+        figure: the figure's name, as in ``StoreEntry``.
+        before: the median of the runs since the previous shift.
+        after: the median of the runs up to the next shift.
+        last: the last run before the shift.
+        first: the first run after the shift.
     """
 
     figure: str
@@ -117,7 +117,7 @@ class Shift(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def shifts_of(entries: Sequence[StoreEntry]) -> list[Shift]:
-    """All shifts of all figures, oldest first; ``entries``: oldest first, too."""
+    """Return the shifts of all figures in ``entries``. Both are ordered oldest first."""
     shifts = []
     for figure in FIGURES:
         runs = [entry for entry in entries if value_of(entry, figure) is not None][-RUNS_MAX:]
@@ -137,21 +137,21 @@ def shifts_of(entries: Sequence[StoreEntry]) -> list[Shift]:
 
 
 def value_of(entry: StoreEntry, figure: str) -> float | None:
-    """A figure of a finished run; None if it is unknown."""
+    """Return a figure of a finished run, or None if it is unknown."""
     value: float | None = getattr(entry, figure)
     return None if value is None or (figure == "duration_s" and value <= 0) else float(value)
 
 
 def shift_indexes(values: Sequence[float]) -> list[int]:
-    """The index of the first value after each shift.
+    """Find change points with a permutation test. Return the first index after each.
 
-    If nothing has changed, all orders of the values are equally likely.  Each split into earlier and
-    later values is scored by the number of standard deviations between the sum of the earlier ranks and
-    its expectation.  The best split is a shift if its score is larger than in 99 of 100 random orders,
-    and if the median changed by at least 5 %.  Both sides are then tested in the same way.
+    If nothing has changed, all orders of the values are equally likely. Each split into earlier and
+    later values is scored by how many standard deviations the earlier rank sum is from its
+    expectation. The best split is a shift if its score exceeds that of 99% of random permutations
+    and the median changed by at least 5%. Both sides are then tested recursively.
 
-    Ranks are robust against a single slow run.  Fewer than ten runs are never significant, and a change
-    is detected with the fourth or fifth run after it.
+    Using ranks makes the test robust against a single slow run. Fewer than ten runs are never
+    significant, and a change is detected at the fourth or fifth run after it.
 
     >>> shift_indexes([10, 11, 10, 12, 11, 10, 12, 11, 20, 21, 19, 20, 22, 21])
     [8]
@@ -190,7 +190,7 @@ def _ranks(values: Sequence[float]) -> Floats:
 
 
 def _distances(ranks: Floats) -> Floats:
-    """For each split: the distance of the earlier rank sum from its expectation, in deviations."""
+    """Return the absolute z-score of the earlier rank sum, for each split."""
     count = ranks.shape[-1]
     sizes = np.arange(1, count)
     sums = ranks.cumsum(axis=-1)[..., :-1]
@@ -201,7 +201,7 @@ def _distances(ranks: Floats) -> Floats:
 
 @cache
 def _largest_by_chance(count: int) -> float:
-    """The 99th percentile of the largest distance in random orders of so many values."""
+    """Return the 99th percentile of the largest score in random permutations of this length."""
     random = np.random.default_rng(count)
     ordered = np.tile(np.arange(1.0, count + 1), (_ORDERS // _BATCHES, 1))
     largest = [
@@ -214,10 +214,10 @@ def _largest_by_chance(count: int) -> float:
 
 
 class Series(msgspec.Struct, frozen=True, kw_only=True, dict=True):
-    """Runs that differ only in their seed and the tested code, as far as the store shows it.
+    """Runs that differ only in their seed and the tested commit, as far as the results show.
 
     Attributes:
-        entries: oldest first; at least one.
+        entries: at least one run, oldest first.
     """
 
     entries: tuple[StoreEntry, ...]
@@ -232,7 +232,7 @@ class Series(msgspec.Struct, frozen=True, kw_only=True, dict=True):
 
     @property
     def bad(self) -> bool:
-        """Whether the last run with a verdict was bad."""
+        """Whether the last run with a definite verdict failed."""
         return self.trouble is not None and not self.trouble.good
 
     @cached_property
@@ -241,7 +241,7 @@ class Series(msgspec.Struct, frozen=True, kw_only=True, dict=True):
 
 
 def series_of(entries: Iterable[StoreEntry]) -> list[Series]:
-    """The runs grouped by their settings, the latest series first; unfinished runs are left out."""
+    """Group runs by their settings, most recently run first. Runs in progress are omitted."""
     groups: dict[tuple[object, ...], list[StoreEntry]] = {}
     for entry in sorted(entries, key=lambda entry: (entry.time_s, entry.path)):
         if not entry.running and entry.kind != "unreadable":
@@ -254,7 +254,7 @@ def series_of(entries: Iterable[StoreEntry]) -> list[Series]:
 
 def _settings(entry: StoreEntry) -> tuple[object, ...]:
     if entry.kind != "run":
-        # The content of a drill or an experiment may change; it is identified by its name.
+        # A drill or experiment is identified by its name alone, because its content may change.
         return entry.kind, entry.name
     faults = tuple(sorted(entry.faults))
     conditions = entry.system, entry.substrate, faults, entry.bug, entry.settings

@@ -1,4 +1,4 @@
-"""Trends as sentences, shared by the page and the command line, and the output of ``trends --json``."""
+"""Describes trends in sentences for the page and the terminal, and defines ``trends --json``."""
 
 from __future__ import annotations
 
@@ -11,28 +11,28 @@ from splitbrain.results.text import and_list, count, plural, span, utc_text
 from splitbrain.results.trends.series import GOOD, Series, Shift, Trouble
 
 FIGURES: Mapping[str, str] = {
-    "rate": "successful operations per second",
+    "rate": "throughput (operations per second)",
     "p50_ms": "median latency",
-    "p99_ms": "99th percentile of latency",
+    "p99_ms": "99th percentile latency",
     "duration_s": "duration",
 }
 SHORT: Mapping[str, str] = {
-    "rate": "rate",
+    "rate": "throughput",
     "p50_ms": "p50",
     "p99_ms": "p99",
     "duration_s": "duration",
 }
 """Short names for charts and tables."""
 RULE = (
-    "A figure is said to have moved if its values, by their ranks, part into earlier and later ones "
-    "more clearly than in 99 of 100 random orders, and if its median changed by at least 5 %. That "
-    "takes ten runs or more. A slower machine moves figures, too."
+    "A change is reported if a permutation test on the ranks of the values finds a change "
+    "point (p < 0.01) and the median changed by at least 5%. This requires at least ten "
+    "runs. A slower machine can also cause a change."
 )
 _COMMIT_DIGITS = 10
 
 
 def begun_text(entry: StoreEntry) -> str:
-    """When a run began, to the minute."""
+    """Format the start time of a run, to the minute."""
     return utc_text(entry.time_s) or "an unknown time"
 
 
@@ -41,12 +41,12 @@ def commit_of(entry: StoreEntry) -> str:
 
 
 def run_text(entry: StoreEntry) -> str:
-    """A run's commit, if it is known, and its time."""
+    """Identify a run by its commit, if known, and its start time."""
     return f"{commit_of(entry)} ({begun_text(entry)})" if entry.commit else begun_text(entry)
 
 
 def settings_text(series: Series) -> str:
-    """What the runs of a series have in common."""
+    """Describe the settings that the runs of a series share."""
     entry = series.latest
     if entry.kind != "run":
         return f"{entry.kind} {entry.name}"
@@ -57,31 +57,32 @@ def settings_text(series: Series) -> str:
 
 
 def verdict_text(series: Series) -> str:
-    """Since when runs are good or bad."""
+    """Describe since when the runs have been passing or failing."""
     good_count = sum(entry.verdict in GOOD for entry in series.entries)
     trouble = series.trouble
     if trouble is None:
         undecided_count = len(series.entries) - good_count
         if not good_count:
-            return "No run has decided anything yet."
+            return "No run has had a definite verdict yet."
         undecided_clause = (
-            f"; {plural(undecided_count, 'run')} decided nothing" if undecided_count else ""
+            f", and {count(undecided_count)} had no definite verdict" if undecided_count else ""
         )
-        return f"Good in {plural(good_count, 'run')}{undecided_clause}."
-    before_text = (
-        f"good until {run_text(trouble.before)}" if trouble.before else "never good before"
-    )
-    since_text = f"ad since {run_text(trouble.first)}, {before_text}."
-    if trouble.good_again is None:
-        return f"B{since_text}"
+        return f"{plural(good_count, 'run')} passed{undecided_clause}."
+    if trouble.good_again is not None:
+        return (
+            f"Passing again since {run_text(trouble.good_again)}, for "
+            f"{plural(trouble.good, 'run')}. The failures began with {run_text(trouble.first)}."
+        )
+    if trouble.before is None:
+        return f"Failing since {run_text(trouble.first)}. No earlier run passed."
     return (
-        f"Good again since {run_text(trouble.good_again)}, in {plural(trouble.good, 'run')}. "
-        f"It was b{since_text}"
+        f"Failing since {run_text(trouble.first)}. The last pass before that was "
+        f"{run_text(trouble.before)}."
     )
 
 
 def doubt_text(series: Series) -> str:
-    """Reasons to doubt that the commit is the cause; empty if there are none."""
+    """Return reasons to doubt that the commit caused the failures, or an empty string."""
     trouble = series.trouble
     if trouble is None:
         return ""
@@ -89,30 +90,32 @@ def doubt_text(series: Series) -> str:
     decided_count = trouble.decided - trouble.good
     if trouble.bad < decided_count:
         doubts.append(
-            f"{count(trouble.bad)} of the {count(decided_count)} runs of that time were bad: "
-            "not every seed shows it, so it may be older than the first bad run"
+            f"Only {count(trouble.bad)} of the {count(decided_count)} runs in this period "
+            "failed. Not every seed triggers the problem, so it may predate the first "
+            "failing run."
         )
     if trouble.same_commit:
         doubts.append(
-            "the last good run and the first bad one are of the same commit, so it is older, or not "
-            "of the code"
+            "The last passing run and the first failing run tested the same commit. Either "
+            "the problem is older, or a code change did not cause it."
         )
-    text = "; ".join(doubts)
-    return f"{text[:1].upper()}{text[1:]}." if text else ""
+    return " ".join(doubts)
 
 
 def shift_text(shift: Shift) -> str:
-    """Which figure moved, from what to what, and with which run."""
+    """Describe which figure changed, by how much, and starting with which run."""
     verb = "rose" if shift.after > shift.before else "fell"
     amounts = (
         f"from {amount(shift.figure, shift.before)} to {amount(shift.figure, shift.after)}"
     )
     name = FIGURES[shift.figure]
-    return f"{name[:1].upper()}{name[1:]} {verb} {amounts} with {run_text(shift.first)}."
+    return (
+        f"{name[:1].upper()}{name[1:]} {verb} {amounts}, starting with {run_text(shift.first)}."
+    )
 
 
 def amount(figure: str, value: float | None) -> str:
-    """A figure with its unit; a dash if it is unknown.
+    """Format a figure with its unit, or as a dash if it is unknown.
 
     >>> amount("p99_ms", 20.0), amount("rate", 95.25)
     ('20.0 ms', '95.2')
@@ -125,16 +128,16 @@ def amount(figure: str, value: float | None) -> str:
 
 
 class SeriesOutput(msgspec.Struct, frozen=True, kw_only=True):
-    """Runs of the same settings.
+    """A series of runs with the same settings.
 
     Attributes:
-        settings: what they have in common, in words.
-        bad: whether the last run with a verdict was bad.
-        summary: since when runs are good or bad, in a sentence.
-        doubt: what speaks against the commit as the cause; mostly empty.
-        trouble: the latest bad runs; null if none was bad.
-        shifts: figures that moved, oldest first.
-        runs: oldest first.
+        settings: a description of the shared settings.
+        bad: whether the last run with a definite verdict failed.
+        summary: a sentence that states since when the runs have been passing or failing.
+        doubt: reasons to doubt that the commit caused the failures; usually empty.
+        trouble: the latest period of failures; null if no run failed.
+        shifts: the lasting changes in figures, oldest first.
+        runs: the runs, oldest first.
     """
 
     settings: str
@@ -147,11 +150,11 @@ class SeriesOutput(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class TrendsOutput(msgspec.Struct, frozen=True, kw_only=True):
-    """What ``trends --json`` prints.
+    """The output of ``trends --json``.
 
     Attributes:
-        name: of the workload, drill or experiment.
-        series: the one that ran last comes first.
+        name: the name of the workload, drill or experiment.
+        series: its series, most recently run first.
     """
 
     name: str

@@ -1,5 +1,5 @@
 "use strict";
-// Search, filters, sorting and copying; the page is whole without them.
+// Optional enhancements: search, filters, sorting and copy buttons.
 (() => {
   const table = document.getElementById("table");
   const query = document.getElementById("query");
@@ -24,7 +24,7 @@
     return numeric ? (key === "" ? null : +key) : key.toLowerCase();
   }
 
-  // What was not measured comes last, whichever way the column is sorted.
+  // Missing values sort last in both directions.
   function compare(a, b, sign) {
     if (a === null || b === null) return (a === null) - (b === null);
     return sign * (a < b ? -1 : a > b ? 1 : 0);
@@ -46,7 +46,7 @@
     try {
       await navigator.clipboard.writeText(text);
     } catch {
-      // Pages opened from a file may not use the clipboard directly.
+      // The Clipboard API may be unavailable to a page that was opened from a file.
       const area = document.createElement("textarea");
       area.readOnly = true;
       area.value = text;
@@ -55,7 +55,7 @@
       done = document.execCommand("copy");
       area.remove();
     }
-    button.textContent = done ? "Copied" : "Select and copy by hand";
+    button.textContent = done ? "Copied" : "Please copy manually";
     setTimeout(() => { button.textContent = "Copy"; }, 1400);
   }
 

@@ -1,6 +1,6 @@
-// From one anomaly to the next: its stretch of time, its operations, its card.
+// Navigation between anomalies: zoom to one, and highlight its operations and its card.
 
-let standing = -1;
+let current = -1;
 
 function marksOf(anomaly) {
   return anomaly.ops.map((index) => ops.place.get(index)).filter((at) => at !== undefined);
@@ -9,7 +9,7 @@ function marksOf(anomaly) {
 function showAnomaly(number) {
   const anomaly = meta.anomalies[number];
   if (!ops || !anomaly) return;
-  standing = number;
+  current = number;
   const marks = marksOf(anomaly);
   if (!marks.length) return;
   const from = Math.min(...marks.map(startMs));
@@ -19,17 +19,27 @@ function showAnomaly(number) {
   setView(from - pad, to + pad);
 }
 
+// On a narrow screen a diagram scrolls sideways.  Start with the offending operation's label in view.
+function revealOffenders() {
+  for (const label of all(".picture .offender .label")) {
+    const scroller = label.closest(".scroll");
+    const [inner, outer] = [label, scroller].map((element) => element.getBoundingClientRect());
+    if (inner.left >= outer.left && inner.right <= outer.right) continue;
+    scroller.scrollLeft += (inner.left + inner.right - outer.left - outer.right) / 2;
+  }
+}
+
 function stepAnomaly(step) {
   const total = meta.anomalies.length;
   if (!ops || !total) return;
-  const next = standing < 0 ? (step > 0 ? 0 : total - 1) : (standing + step + total) % total;
+  const next = current < 0 ? (step > 0 ? 0 : total - 1) : (current + step + total) % total;
   showAnomaly(next);
   const marks = marksOf(meta.anomalies[next]);
   if (marks.length) choose(marks[marks.length - 1], { keep: true });
   const { kind, key } = meta.anomalies[next];
-  $("standing").textContent = `anomaly ${next + 1} of ${total}: ${kind}${key && ` of key ${key}`}`;
+  $("current").textContent = `anomaly ${next + 1} of ${total}: ${kind}${key && ` on key ${key}`}`;
   const card = $(`anomaly-${next + 1}`);
-  for (const other of all(".card.standing")) other.classList.remove("standing");
-  if (card) card.classList.add("standing");
+  for (const other of all(".card.current")) other.classList.remove("current");
+  if (card) card.classList.add("current");
   strips.scrollIntoView({ block: "start" });
 }

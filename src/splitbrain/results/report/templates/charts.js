@@ -1,10 +1,10 @@
-// Latency by function, drawn from single operations, and what lies under the pointer.
+// The latency scatter plots, and the tooltip for the operation under the pointer.
 
 const latencies = strips ? all("[data-kind=latency]", strips) : [];
-// What the page was written with is of all operations: it is put back for the whole run.
+// The pre-rendered paths cover all operations, so they are restored when the whole run is shown.
 const written = new Map(latencies.flatMap((strip) => all(".dots", strip)).map((path) => [path, path.getAttribute("d")]));
 
-// One mark for each small cell of the picture, the worst outcome of the cell: as the written drawing.
+// Keep one mark per small cell, the one with the worst outcome, as the pre-rendered charts do.
 function thin(places, cellOf) {
   const cells = new Map();
   for (const at of places) {

@@ -1,5 +1,5 @@
 "use strict";
-// Values under the pointer, and arms that can be hidden, or lit by pointing at their names; the page is whole without them.
+// Optional enhancements: a tooltip with the values under the pointer, and a legend that hides or highlights lines.
 (() => {
   document.documentElement.classList.add("scripted");
   const strips = document.getElementById("strips");
@@ -22,7 +22,7 @@
     }
   }
 
-  function told(event) {
+  function showTooltip(event) {
     const plot = event.target.closest(".strip:not(.axis) .plot");
     const cross = strips.querySelector(".cross");
     const kind = plot?.parentNode.id.replace("strip-", "");
@@ -47,7 +47,7 @@
     tip.style.top = `${Math.min(innerHeight - tip.offsetHeight - 6, event.clientY + 14)}px`;
   }
 
-  strips?.addEventListener("pointermove", told);
+  strips?.addEventListener("pointermove", showTooltip);
   strips?.addEventListener("pointerleave", () => { tip.hidden = true; strips.querySelector(".cross").hidden = true; });
   document.documentElement.classList.add("ready");
 })();

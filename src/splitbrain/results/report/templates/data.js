@@ -1,11 +1,11 @@
-// Small helpers, and the operations of the page unpacked into columns.
+// Small helpers, and decoding of the embedded operations into columns.
 
 const $ = (id) => document.getElementById(id);
 const all = (selector, root = document) => [...root.querySelectorAll(selector)];
 const meta = JSON.parse($("meta").textContent);
 const OUTCOMES = ["ok", "fail", "info"];
 
-// Elements are built, never parsed from text: a value of the history cannot become markup.
+// Elements are built with the DOM API, never parsed from text, so values cannot inject markup.
 function make(tag, attributes = {}, ...children) {
   const element = document.createElement(tag);
   for (const [name, value] of Object.entries(attributes)) element.setAttribute(name, value);
@@ -13,22 +13,23 @@ function make(tag, attributes = {}, ...children) {
   return element;
 }
 
-// A history without times is drawn at a second an event: then seconds are events.
+// A history without timestamps is drawn with one event per second, so seconds are event numbers.
 const fixed = (value, digits) => value.toLocaleString("en", { minimumFractionDigits: digits, maximumFractionDigits: digits });
 const seconds = (ms, digits = 3) => (meta.timeless ? fixed(ms / 1000, 0) : `${fixed(ms / 1000, digits)} s`);
 const count = (number) => Math.round(number).toLocaleString("en");
 
 function span(us) {
-  if (us < 0) return "no answer";
+  if (us < 0) return "no response";
   if (meta.timeless) return "";
   if (us < 1000) return `${us} µs`;
   if (us < 1e6) return `${(us / 1e3).toPrecision(3)} ms`;
   return `${(us / 1e6).toFixed(2)} s`;
 }
 
-// Columns: i index, e distance to the completion, t start in µs, d length in µs (-1: none), p process,
-// w worker, o outcome, s 1 if it stands for `meta.weight` others; f, k, a, r, n, x, g are places in
-// `texts` (-1: none); `cut` are the places of texts that are shortened.
+// Columns: i index, e offset of the completion's index, t start in µs, d latency in µs (-1 if none),
+// p process, w worker, o outcome, s 1 if the operation represents `meta.weight` operations.
+// These columns hold positions in `texts` (-1 if none): f function, k key, a argument, r result,
+// n node, x error, g extra data.  `cut` holds the positions of the texts that were truncated.
 let ops = null;
 
 function sums(differences) {
@@ -40,7 +41,7 @@ async function unpack() {
   const text = $("operations").textContent.trim();
   if (!text) return;
   if (!("DecompressionStream" in window)) {
-    if ($("hits")) $("hits").textContent = "search needs a browser of 2023 or later";
+    if ($("hits")) $("hits").textContent = "Search requires a browser from 2023 or later.";
     return;
   }
   const binary = atob(text);
@@ -56,7 +57,7 @@ async function unpack() {
   loaded.n_ = loaded.i.length;
   loaded.longest = loaded.d.reduce((most, length) => Math.max(most, length), 0);
   loaded.cut = new Set(loaded.cut);
-  loaded.open = []; // never completed: these may reach into any later stretch
+  loaded.open = []; // operations that never completed overlap every later time range
   for (let at = 0; at < loaded.n_; at++) if (loaded.d[at] < 0) loaded.open.push(at);
   loaded.place = new Map();
   for (let at = 0; at < loaded.n_; at++) {
@@ -70,7 +71,7 @@ const text = (column, at) => (ops[column][at] < 0 ? "" : ops.texts[ops[column][a
 const startMs = (at) => ops.t[at] / 1000;
 const stopMs = (at) => (ops.d[at] < 0 ? Math.max(meta.end, startMs(at)) : (ops.t[at] + ops.d[at]) / 1000);
 
-// The completion of a write repeats its argument: then once is enough.
+// The completion of a write repeats its argument, which is shown only once.
 function valueText(at) {
   const argument = text("a", at);
   const result = text("r", at);
@@ -79,7 +80,7 @@ function valueText(at) {
   return argument ? `${argument} → ${result}` : `→ ${result}`;
 }
 
-// First place whose start is not before `us`; operations are in order of their starts.
+// Return the position of the first operation that starts at or after `us`.
 function firstFrom(us) {
   let low = 0;
   let high = ops.n_;
@@ -91,7 +92,7 @@ function firstFrom(us) {
   return low;
 }
 
-// Operations that touch a stretch of time, in order of their starts.
+// Yield the operations that overlap a time range, ordered by start time.
 function* within(from, to) {
   const first = firstFrom(from * 1000 - ops.longest);
   for (const at of ops.open) {

@@ -1,13 +1,13 @@
-// Search among the operations of the page, in the stretch in view, and the detail of one.
+// Search within the selected time range, and the detail panel for one operation.
 
 const PAGE = 50;
 let found = [];
 let page = 0;
 let haystack = null;
-let filtered = false; // whether a filter holds
-let matches = null; // 1 for each operation that it lets through
-let meant; // the operation whose index was asked for
-let asked = ""; // the filter that `matches` answers
+let filtered = false; // whether a filter is active
+let matches = null; // 1 for each operation that matches the filter
+let requested; // the operation whose index is the query
+let appliedFilter = ""; // the filter for which `matches` was computed
 
 function haystackOf(at) {
   if (!haystack) haystack = new Array(ops.n_);
@@ -38,8 +38,8 @@ const FILTERS = ["query", "filter-f", "filter-outcome", "filter-node", "filter-k
 
 function refilter() {
   const wanted = FILTERS.map((id) => $(id).value.trim()).join("\u0001");
-  if (wanted === asked) return;
-  asked = wanted;
+  if (wanted === appliedFilter) return;
+  appliedFilter = wanted;
   filter();
   page = 0;
   search();
@@ -49,7 +49,7 @@ function refilter() {
 
 function filter() {
   const words = $("query").value.toLowerCase().split(/\s+/).filter(Boolean);
-  meant = words.length === 1 && /^#?\d+$/.test(words[0]) ? ops.place.get(+words[0].replace("#", "")) : undefined;
+  requested = words.length === 1 && /^#?\d+$/.test(words[0]) ? ops.place.get(+words[0].replace("#", "")) : undefined;
   const place = (name) => (name ? ops.texts.indexOf(name) : null);
   const exact = [["f", place($("filter-f").value)], ["n", place($("filter-node").value)], ["k", place($("filter-key").value.trim())]]
     .filter(([, wanted]) => wanted !== null);
@@ -62,18 +62,18 @@ function filter() {
   matches = new Uint8Array(ops.n_);
   for (let at = 0; at < ops.n_; at++) {
     if (!exact.every(([column, wanted]) => ops[column][at] === wanted)) continue;
-    const hay = words.length && at !== meant ? haystackOf(at) : "";
-    // A word with a colon, or an index, means the whole field: process:1 is not process 12.
-    if (at === meant || words.every((word) => hay.includes(/[:#]/.test(word) ? `${word} ` : word))) matches[at] = 1;
+    const hay = words.length && at !== requested ? haystackOf(at) : "";
+    // A field term or an index must match exactly, so that process:1 does not match process 12.
+    if (at === requested || words.every((word) => hay.includes(/[:#]/.test(word) ? `${word} ` : word))) matches[at] = 1;
   }
 }
 
-// The operations that the filter lets through and that touch the stretch in view.
+// List the operations that match the filter and overlap the selected range.
 function search() {
   if (!ops) return;
   found = [];
   for (const at of within(...view)) if (!filtered || matches[at]) found.push(at);
-  if (meant !== undefined) found = [meant, ...found.filter((at) => at !== meant)];
+  if (requested !== undefined) found = [requested, ...found.filter((at) => at !== requested)];
   page = Math.min(page, Math.max(0, Math.ceil(found.length / PAGE) - 1));
   list();
   if (mode === "k" || filtered) layRows();
@@ -99,14 +99,14 @@ function list() {
       cell(text("n", at)), cell(text("f", at)), cell(text("k", at)),
       cell(value.length > 200 ? `${value.slice(0, 199)}…` : value, "value"), last);
   }));
-  const where = isWhole() ? "" : ` in this time range${filtered ? "" : ` (${count(ops.n_)} in all)`}`;
+  const where = isWhole() ? "" : ` in this time range${filtered ? "" : ` (${count(ops.n_)} in total)`}`;
   const range = found.length ? `${(first + 1).toLocaleString("en")}–${(first + shown.length).toLocaleString("en")} of ` : "";
   $("hits").textContent = `${range}${found.length.toLocaleString("en")}${where}`;
   $("earlier").disabled = page === 0;
   $("later").disabled = first + PAGE >= found.length;
 }
 
-// `show` brings it into view, `keep` leaves the view as it is.
+// Select an operation.  `show` always zooms to it, and `keep` never changes the view.
 function choose(at, { show = false, keep = false } = {}) {
   chosen = at;
   for (const row of all("tr.chosen")) row.classList.remove("chosen");
@@ -120,20 +120,20 @@ function choose(at, { show = false, keep = false } = {}) {
   writeAddress();
 }
 
-// Where the whole of an operation is to be found, if this page shortens it.
-function whole(at) {
+// Return the lines of the history that hold an operation, if this page truncates it.
+function fullValueLocation(at) {
   if (!["a", "r", "x", "g"].some((column) => ops.cut.has(ops[column][at]))) return "";
   const lines = [ops.i[at], ops.i[at] + ops.e[at]].map((index) => count(index + 1));
   return ops.e[at] > 0 ? `history.jsonl, lines ${lines.join(" and ")}` : `history.jsonl, line ${lines[0]}`;
 }
 
-function neighbour(at, step, same) {
+function neighbor(at, step, same) {
   for (let next = at + step; next >= 0 && next < ops.n_; next += step) if (ops[same][next] === ops[same][at]) return next;
   return -1;
 }
 
-function rivals(at) {
-  // How many operations of the same key overlap it: those that may explain what it saw.
+function countConcurrent(at) {
+  // Count the concurrent operations on the same key, which may explain its result.
   let count = 0;
   for (const other of within(startMs(at), stopMs(at))) if (other !== at && ops.k[other] === ops.k[at]) count++;
   return count;
@@ -143,12 +143,12 @@ function detail(at) {
   const end = ops.e[at] > 0 ? ` and ${ops.i[at] + ops.e[at]}` : "";
   const rows = [
     ["events", `${ops.i[at]}${end}`], ["process", `${ops.p[at]} (worker ${ops.w[at]})`], ["node", text("n", at)],
-    ["f", text("f", at)], ["key", text("k", at)],
-    ["shortened; full value in", whole(at)], ["argument", text("a", at)], ["result", text("r", at)],
-    ["outcome", OUTCOMES[ops.o[at]]], ["error", text("x", at)], ["more", text("g", at)],
-    ["invoked", seconds(startMs(at), 6)], ["answered", ops.d[at] < 0 ? "never" : seconds(stopMs(at), 6)],
-    ["took", span(ops.d[at])], ["overlaps", `${rivals(at)} of the same key`],
-    ["faults", bandsAt(startMs(at)).join("; ") || "none when it began"],
+    ["function", text("f", at)], ["key", text("k", at)],
+    ["full value in", fullValueLocation(at)], ["argument", text("a", at)], ["result", text("r", at)],
+    ["outcome", OUTCOMES[ops.o[at]]], ["error", text("x", at)], ["extra data", text("g", at)],
+    ["invoked", seconds(startMs(at), 6)], ["completed", ops.d[at] < 0 ? "never" : seconds(stopMs(at), 6)],
+    ["latency", span(ops.d[at])], ["concurrent operations", `${countConcurrent(at)} on the same key`],
+    ["faults when invoked", bandsAt(startMs(at)).join("; ") || "none"],
   ].filter(([, value]) => value !== "");
   const body = make("tbody", {}, ...rows.map(([name, value]) =>
     make("tr", {}, make("th", { scope: "row" }, name), make("td", {}, value))));
@@ -157,7 +157,7 @@ function detail(at) {
   const row = make("div", { class: "row" });
   for (const [label, step, same] of [["‹ same process", -1, "p"], ["same process ›", 1, "p"], ["‹ same key", -1, "k"], ["same key ›", 1, "k"]]) {
     const button = make("button", { type: "button" }, label);
-    const next = neighbour(at, step, same);
+    const next = neighbor(at, step, same);
     button.disabled = next < 0;
     button.addEventListener("click", () => choose(next));
     row.append(button);

@@ -1,11 +1,11 @@
-// Copy, save, and joining everything together.
+// Copy and download buttons, event handlers, and startup.
 
 async function copy(content, button, source) {
   let done = true;
   try {
     await navigator.clipboard.writeText(content);
   } catch {
-    // Pages opened from a file may not use the clipboard directly.
+    // The Clipboard API may be unavailable to a page that was opened from a file.
     const area = make("textarea", { readonly: "" });
     area.value = content;
     document.body.append(area);
@@ -18,7 +18,7 @@ async function copy(content, button, source) {
     getSelection().selectAllChildren(source);
   }
   const label = button.textContent;
-  button.textContent = done ? "Copied" : "Select and copy by hand";
+  button.textContent = done ? "Copied" : "Please copy manually";
   setTimeout(() => { button.textContent = label; }, 1400);
 }
 
@@ -77,6 +77,13 @@ function wireCharts() {
 
 document.documentElement.classList.add("scripted");
 wire();
+revealOffenders();
+let pageWidth = innerWidth;
+addEventListener("resize", () => {
+  // Phones also fire resize events while scrolling, when only the height changes.
+  if (innerWidth !== pageWidth) revealOffenders();
+  pageWidth = innerWidth;
+});
 if (strips) {
   wireCharts();
   const { t } = readAddress();

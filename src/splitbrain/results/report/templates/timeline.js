@@ -1,6 +1,6 @@
-// The timeline: rows by worker, by node or by key, on a canvas that draws only the rows and the stretch
-// in view.  Operations of one row that overlap lie in lanes below each other.  Without a script, and in
-// print, the drawing that the page was written with stands here.
+// The timeline of operations, with one row per worker, node or key.  The canvas draws only the visible
+// rows and time range.  Overlapping operations in a row are stacked in lanes.  Without JavaScript, and
+// in print, the pre-rendered SVG is shown instead.
 
 const timeline = $("strip-timeline");
 const LANE_PX = 14;
@@ -8,14 +8,14 @@ const LANES_MAX = 8;
 const TAIL_PX = 36;
 const TEXT_PX = 46;
 const NAMES = { w: "worker", n: "node", k: "key" };
-const layouts = {}; // by column, made when first asked for
+const layouts = {}; // by column, computed on first use
 let mode = "w";
-let rows = []; // those shown: { name, lanes, top, height }
+let rows = []; // the rows that are shown: { name, lanes, top, height }
 let tall = 0;
 let canvas = null;
 let lanesBox = null;
-let colours = null;
-const suspects = new Map(); // place -> true, for the operations that take part in an anomaly
+let colors = null;
+const suspects = new Map(); // position -> true, for the operations involved in an anomaly
 
 function startTimeline() {
   if (!timeline || !ops) return;
@@ -26,7 +26,7 @@ function startTimeline() {
   timeline.querySelector(".plot").append(lanesBox);
   timeline.classList.add("drawn");
   lanesBox.addEventListener("scroll", () => { drawTimeline(); gutter(); });
-  matchMedia("(prefers-color-scheme: dark)").addEventListener("change", () => { colours = null; drawTimeline(); });
+  matchMedia("(prefers-color-scheme: dark)").addEventListener("change", () => { colors = null; drawTimeline(); });
   for (const button of all("[data-rows]", timeline)) {
     button.hidden = button.dataset.rows !== "w" && !ops[button.dataset.rows].some((place) => place >= 0);
     button.addEventListener("click", () => switchRows(button.dataset.rows));
@@ -38,13 +38,13 @@ function switchRows(column) {
   mode = column;
   for (const button of all("[data-rows]", timeline)) button.setAttribute("aria-pressed", String(button.dataset.rows === mode));
   lanesBox.scrollTop = 0;
-  timeline.querySelector("h3").textContent = `Operations, a row for each ${NAMES[mode]}`;
+  timeline.querySelector("h3").textContent = `Operations by ${NAMES[mode]}`;
   layRows();
   if (chosen >= 0) showRows([chosen]);
   refresh();
 }
 
-// Every row of a column with its lanes: lists of operations that do not overlap.
+// Group the operations into rows by a column, and each row into lanes of operations that do not overlap.
 function layoutOf(column) {
   if (layouts[column]) return layouts[column];
   const byId = new Map();
@@ -72,20 +72,20 @@ function nameOf(column, id) {
 function orderOf(column) {
   const collator = new Intl.Collator("en", { numeric: true });
   const known = new Map(meta.nodes.map((node, place) => [node, place]));
-  const hurt = new Set([...suspects.keys()].map((at) => ops[column][at]));
+  const anomalous = new Set([...suspects.keys()].map((at) => ops[column][at]));
   return (a, b) => {
-    if (column === "k" && hurt.has(a.id) !== hurt.has(b.id)) return hurt.has(a.id) ? -1 : 1;
+    if (column === "k" && anomalous.has(a.id) !== anomalous.has(b.id)) return anomalous.has(a.id) ? -1 : 1;
     if (column === "n") return (known.get(a.name) ?? 1e9) - (known.get(b.name) ?? 1e9) || collator.compare(a.name, b.name);
     return column === "w" ? a.id - b.id : collator.compare(a.name, b.name);
   };
 }
 
-// Which rows are shown: all workers and nodes; of the keys those with something in the stretch; and, while
-// a filter holds, those with something that it lets through.
+// Choose the rows to show: all workers and nodes, but only the keys with operations in the selected
+// range.  While a filter is active, only rows with matching operations are shown.
 function layRows() {
   if (!canvas) return;
   const { depth, rows: every } = layoutOf(mode);
-  const deepest = new Map(); // of each row that has something to show
+  const deepest = new Map(); // the deepest lane in use, for each row with visible operations
   let inView = 0;
   for (const at of within(...view)) {
     if (filtered && !matches[at]) continue;
@@ -108,7 +108,7 @@ function layRows() {
   drawTimeline();
   gutter();
   canvas.setAttribute("aria-label",
-    `${count(inView)} operations in ${count(rows.length)} rows by ${NAMES[mode]}; they are listed in the table below`);
+    `${count(inView)} operations in ${count(rows.length)} rows by ${NAMES[mode]}. The table below lists them.`);
 }
 
 function firstRow(y) {
@@ -144,10 +144,10 @@ function showRows(places) {
   }
 }
 
-function readColours() {
+function readColors() {
   const style = getComputedStyle(document.documentElement);
   const value = (name) => style.getPropertyValue(name).trim();
-  colours = {
+  colors = {
     bars: [value("--ok"), value("--fail"), value("--info")], text: value("--raised"), ink: value("--ink"),
     suspect: value("--suspect"), line: value("--line"), bands: [0, 1, 2, 3, 4, 5, 6, 7].map((n) => value(`--f${n}`)),
   };
@@ -155,7 +155,7 @@ function readColours() {
 
 function drawTimeline() {
   if (!canvas) return;
-  if (!colours) readColours();
+  if (!colors) readColors();
   const width = plotBox().width;
   const height = lanesBox.clientHeight;
   const ratio = devicePixelRatio || 1;
@@ -172,7 +172,7 @@ function drawTimeline() {
   drawBands(pen, scale, height);
   const drawing = { pen, scale, width, bars: [new Path2D(), new Path2D(), new Path2D()], pale: new Path2D(), texts: [], infos: [], marks: [], drawn: [0, 0, 0] };
   const top = lanesBox.scrollTop;
-  pen.fillStyle = colours.line;
+  pen.fillStyle = colors.line;
   for (let place = firstRow(top); place < rows.length && rows[place].top < top + height; place++) {
     const { row, top: rowTop } = rows[place];
     if (mode !== "w") pen.fillRect(0, rowTop - top, width, 0.5);
@@ -184,9 +184,9 @@ function drawTimeline() {
 }
 
 function drawBands(pen, scale, height) {
-  for (const [from, to, colour] of meta.bands) {
+  for (const [from, to, color] of meta.bands) {
     if (to < view[0] || from > view[1]) continue;
-    pen.fillStyle = colours.bands[colour];
+    pen.fillStyle = colors.bands[color];
     pen.globalAlpha = to > from ? 0.12 : 0.6;
     pen.fillRect((from - view[0]) * scale, 0, Math.max(1, (to - from) * scale), height);
   }
@@ -205,7 +205,7 @@ function laneFrom(lane) {
   return low;
 }
 
-// The bars of one lane.  What would fall on pixels that the same outcome has already filled is left out.
+// Collect the bars of one lane, skipping those that fall on pixels already filled with the same outcome.
 function collect(drawing, lane, y) {
   const { scale, bars, drawn } = drawing;
   const filledTo = [-1, -1, -1, -1];
@@ -231,34 +231,34 @@ function collect(drawing, lane, y) {
 }
 
 function paint({ pen, width, bars, pale, texts, infos, marks }) {
-  pen.fillStyle = colours.ink;
+  pen.fillStyle = colors.ink;
   pen.globalAlpha = 0.13;
   pen.fill(pale);
-  // Nobody knows when an info took effect, if ever: it fades instead of ending.
+  // An indeterminate operation may take effect at any later time, so its bar fades out.
   pen.globalAlpha = 1;
   for (const [left, y, length] of infos) {
     const end = Math.min(left + length + TAIL_PX, width + TAIL_PX);
     const fade = pen.createLinearGradient(Math.max(left, -TAIL_PX), 0, end, 0);
-    fade.addColorStop(0, colours.bars[2]);
-    fade.addColorStop(1, `${colours.bars[2]}00`);
-    pen.fillStyle = infos.length > 2000 ? colours.bars[2] : fade;
+    fade.addColorStop(0, colors.bars[2]);
+    fade.addColorStop(1, `${colors.bars[2]}00`);
+    pen.fillStyle = infos.length > 2000 ? colors.bars[2] : fade;
     pen.fillRect(left, y + 4, infos.length > 2000 ? length : end - left, 6);
-    pen.fillStyle = colours.bars[2];
+    pen.fillStyle = colors.bars[2];
     pen.fillRect(left, y + 2, 2, 10);
   }
   [0, 1].forEach((outcome) => {
-    pen.fillStyle = colours.bars[outcome];
+    pen.fillStyle = colors.bars[outcome];
     pen.globalAlpha = outcome ? 1 : 0.85;
     pen.fill(bars[outcome]);
   });
   pen.globalAlpha = 1;
   writeTexts(pen, texts, width);
   for (const [at, left, y, length] of marks) {
-    pen.strokeStyle = at === chosen ? colours.ink : colours.suspect;
+    pen.strokeStyle = at === chosen ? colors.ink : colors.suspect;
     pen.lineWidth = at === chosen ? 2 : 1.8;
     pen.strokeRect(left - 1.5, y + 0.8, Math.max(length, 3) + 3, LANE_PX - 1.6);
     if (!suspects.has(at)) continue;
-    pen.fillStyle = colours.suspect;
+    pen.fillStyle = colors.suspect;
     const tip = Math.min(Math.max(left + length, 4), width - 4);
     pen.beginPath();
     pen.moveTo(tip, y + 1); pen.lineTo(tip + 5, y + 7); pen.lineTo(tip, y + 13); pen.lineTo(tip - 5, y + 7);
@@ -273,13 +273,13 @@ function writeTexts(pen, texts, width) {
     const from = Math.max(left, 0);
     const room = Math.min(left + length, width) - from - 10;
     if (room < 24) continue;
-    pen.fillStyle = ops.o[at] === 2 ? colours.ink : colours.text;
+    pen.fillStyle = ops.o[at] === 2 ? colors.ink : colors.text;
     const words = [text("f", at), mode !== "k" && text("k", at), valueText(at)].filter(Boolean).join(" ");
     pen.fillText(words.slice(0, Math.floor(room / 5.2)), from + 5, y + LANE_PX / 2 + 0.5);
   }
 }
 
-// The operation under a point of the window, or -1.
+// Return the operation at a point in the window, or -1.
 function timelineAt(clientX, clientY) {
   if (!canvas) return -1;
   const box = canvas.getBoundingClientRect();
@@ -300,7 +300,7 @@ function timelineAt(clientX, clientY) {
     if (startMs(lane[middle]) <= at_ms + distance) low = middle + 1;
     else high = middle;
   }
-  for (let near = low - 1, looked = 0; near >= 0 && looked < 200; near--, looked++) {
+  for (let near = low - 1, steps = 0; near >= 0 && steps < 200; near--, steps++) {
     const away = Math.max(startMs(lane[near]) - at_ms, at_ms - stopMs(lane[near]), 0);
     if (away < distance) { best = lane[near]; distance = away; }
     if (startMs(lane[near]) < at_ms && away === 0) break;

@@ -1,5 +1,5 @@
-// The brush: one stretch of time for all charts, the timeline and the list of operations.  It stands in
-// the page's address (#t=12.3-15.0), so that a link shows what its writer saw.
+// The selected time range, which the charts, the timeline and the list of operations share.  It is
+// stored in the URL (#t=12.3-15.0), so that a shared link opens the same view.
 
 const strips = $("strips");
 const plots = strips ? all(".strip:not(.axis) .plot svg", strips) : [];
@@ -20,7 +20,7 @@ function setView(from, to) {
   refresh();
 }
 
-// Charts follow at once; the list and the address when the reader has come to rest.
+// Redraw the charts immediately, but update the list and the URL only once the user stops moving.
 function refresh() {
   if (!plots.length) return;
   if (!pending) {
@@ -87,8 +87,8 @@ function ticks(from, to) {
   }
 }
 
-// What the stretch holds, in figures.  Where the page holds a part of the run, each operation that came
-// in by the even share counts for those it stands for, and the figures say "about".
+// Summarize the selected range.  If the page holds only a sample, sampled operations are weighted,
+// and the count is marked as approximate.
 function figures() {
   const [from, to] = view;
   const tally = [0, 0, 0];
@@ -100,15 +100,17 @@ function figures() {
   }
   const begun = tally[0] + tally[1] + tally[2];
   const about = meta.weight > 1 ? "about " : "";
-  const parts = [`${about}${count(begun)} operations invoked`,
-    OUTCOMES.map((outcome, o) => `${count(tally[o])} ${outcome}`).join(", ")];
+  // The exact counts for the whole run are in the verdict and the legend.
+  const outcomes = OUTCOMES.map((outcome, o) => `${count(tally[o])} ${outcome}`).join(", ");
+  const parts = isWhole() ? [] : [`${about}${count(begun)} operations (${outcomes})`];
   if (!meta.timeless) {
-    parts.push(`${fixed(begun / ((to - from) / 1000), 1)} per second`);
+    parts.push(`${fixed(begun / ((to - from) / 1000), 1)} operations per second`);
     parts.push(percentiles(lengths));
   }
   const held = meta.bands.filter(([a, b]) => a <= to && b >= from).length;
-  if (meta.bands.length) parts.push(`${held} of ${meta.bands.length} faults`);
-  $("figures").textContent = `${isWhole() ? "Whole run" : "In this time range"}: ${parts.filter(Boolean).join(" · ")}`;
+  if (meta.bands.length && !isWhole()) parts.push(`${held} of ${meta.bands.length} faults`);
+  const summary = parts.filter(Boolean).join(" · ");
+  $("figures").textContent = summary && `${isWhole() ? "Whole run" : "In this time range"}: ${summary}`;
 }
 
 function percentiles(lengths) {
@@ -120,10 +122,10 @@ function percentiles(lengths) {
     for (const [length, weight] of lengths) if ((sum += weight) >= share * total - 1e-9) return span(length);
     return span(lengths[lengths.length - 1][0]);
   };
-  return `p50 ${at(0.5)}, p95 ${at(0.95)}, p99 ${at(0.99)}, longest ${span(lengths[lengths.length - 1][0])}`;
+  return `latency p50 ${at(0.5)}, p95 ${at(0.95)}, p99 ${at(0.99)}, max ${span(lengths[lengths.length - 1][0])}`;
 }
 
-// --- the address: #t=12.3-15.0&op=4812 ------------------------------------------------------------
+// --- the URL fragment: #t=12.3-15.0&op=4812 ------------------------------------------------------------
 
 function readAddress() {
   const found = {};
@@ -136,30 +138,30 @@ function readAddress() {
   return found;
 }
 
-let told = location.hash;  // what the address was when we last read or wrote it
+let lastHash = location.hash;  // the fragment when it was last read or written
 
 function writeAddress() {
-  if (location.hash !== told) return;  // a reader has changed it, and follow() is about to hear of it
+  if (location.hash !== lastHash) return;  // the user changed it, and follow() will run next
   const place = readAddress();
-  // A link to another part of the page stays as it is until there is something to say.
+  // Keep a link to another section until there is a range or an operation to record.
   if (location.hash && !("t" in place) && !("op" in place) && isWhole() && chosen < 0) return;
   const digits = view[1] - view[0] < 100 ? 6 : 3;
   const parts = isWhole() ? [] : [`t=${(view[0] / 1000).toFixed(digits)}-${(view[1] / 1000).toFixed(digits)}`];
   if (chosen >= 0) parts.push(`op=${ops.i[chosen]}`);
   const wanted = parts.length ? `#${parts.join("&")}` : "";
   if (wanted !== location.hash) history.replaceState(null, "", wanted || location.pathname + location.search);
-  told = location.hash;
+  lastHash = location.hash;
 }
 
 function follow() {
-  told = location.hash;
+  lastHash = location.hash;
   const { t, op } = readAddress();
   if (t && plots.length) setView(...t);
   if (op === undefined) return;
   if (!ops) return;
   const at = ops.place.get(op);
   if (at === undefined) {
-    $("hits").textContent = `operation ${op} is not in this page`;
+    $("hits").textContent = `Operation ${op} is not included in this page.`;
     $("hits").scrollIntoView({ block: "center" });
     return;
   }
@@ -168,7 +170,7 @@ function follow() {
   (row ?? strips).scrollIntoView({ block: "center" });
 }
 
-// --- by mouse and keyboard -----------------------------------------------------------------------
+// --- mouse and keyboard -----------------------------------------------------------------------
 
 function zoom(times, around = 0.5) {
   const width = view[1] - view[0];
@@ -234,7 +236,7 @@ function dragging() {
     zoom(event.deltaY < 0 ? 0.8 : 1.25, (event.clientX - box.left) / box.width);
   }, { passive: false });
   strips.addEventListener("click", (event) => {
-    // After a captured drag the click's target is the container itself: ask what lies below.
+    // After pointer capture, the click's target is the container, so look up the element under it.
     const below = document.elementFromPoint(event.clientX, event.clientY);
     const at = below ? opAt({ target: below, clientX: event.clientX, clientY: event.clientY }) : -1;
     if (at >= 0) choose(at);

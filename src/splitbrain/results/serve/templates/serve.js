@@ -1,5 +1,5 @@
 "use strict";
-// Ticks and the live page; without a script both work by links and forms.
+// Run selection and live updates.  Without JavaScript, both fall back to links and forms.
 (() => {
   const compare = document.getElementById("compare");
   const boxes = [...document.querySelectorAll("input[name=run][type=checkbox]")];
@@ -7,7 +7,7 @@
   function tick(event) {
     const wanted = +compare.dataset.ticks;
     const ticked = boxes.filter((box) => box.checked);
-    // One tick too many replaces another.
+    // Selecting one run too many deselects another.
     if (ticked.length > wanted) ticked.find((box) => box !== event.target).checked = false;
     compare.disabled = ticked.length < wanted;
     for (const box of boxes) box.closest("tr").classList.toggle("chosen", box.checked);
@@ -25,7 +25,7 @@
         live.innerHTML = await answer.text();
         lost.hidden = true;
       } catch {
-        lost.textContent = "splitbrain serve does not answer; this page shows what it last said.";
+        lost.textContent = "Lost the connection to splitbrain serve. This page shows the last update.";
         lost.hidden = false;
         wait = 5000;
       }
