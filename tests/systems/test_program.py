@@ -386,7 +386,7 @@ def test_disk_faults_are_rejected_without_fuse_mounts(fault: str, monkeypatch) -
     monkeypatch.setattr(real_testbed, "_why_no_mounts", lambda: None)
     assert Fault(fault) in resolve(spec, names).faults
     monkeypatch.setattr(real_testbed, "_why_no_mounts", lambda: "no /dev/fuse")
-    with pytest.raises(Unsupported, match=f"{fault!r} is not possible on local: no /dev/fuse"):
+    with pytest.raises(Unsupported, match=f"{fault!r} is not supported on local: no /dev/fuse"):
         resolve(spec, names)
 
 
@@ -400,5 +400,7 @@ def test_system_without_program_or_client_is_rejected(missing: str) -> None:
 
 @pytest.mark.parametrize("shares", [{}, {"read": 0}, {"read": 1, "append": 2}])
 def test_kv_ops_rejects_invalid_weights(shares: dict[str, int]) -> None:
-    with pytest.raises(RequestError, match="give shares of read, write, cas, delete"):
+    with pytest.raises(
+        RequestError, match="relative frequencies of read, write, cas and delete"
+    ):
         kv_ops(**shares)

@@ -30,7 +30,7 @@ def test_declared_defaults_match_the_node_configuration() -> None:
 def test_sizes_have_a_minimum_but_no_maximum() -> None:
     spec = TestSpec(workload="append", substrate="sim", options={"split-bytes": 1e9})
     assert Minitikv().config(resolve(spec, builtin()).spec, "n1").split_bytes == 10**9
-    with pytest.raises(RequestError, match="option id-block=0"):
+    with pytest.raises(RequestError, match="invalid value 0 for option id-block"):
         resolve(TestSpec(workload="append", options={"id-block": 0}), builtin())
 
 

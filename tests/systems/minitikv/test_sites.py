@@ -82,8 +82,8 @@ def test_topology_is_passed_to_stores_and_placement_driver() -> None:
     ("changes", "kind", "message"),
     [
         ({"topology": "2dc"}, RequestError, "unknown topology '2dc'"),
-        ({"nodes": ("n1", "n2")}, RequestError, "each site needs one"),
-        ({"substrate": "docker"}, Unsupported, "choose --on sim or --on local"),
+        ({"nodes": ("n1", "n2")}, RequestError, "at least one node per site"),
+        ({"substrate": "docker"}, Unsupported, "use --on sim or --on local"),
         (
             {"workload": "register", "system": "etcd", "substrate": "local"},
             Unsupported,
@@ -92,7 +92,7 @@ def test_topology_is_passed_to_stores_and_placement_driver() -> None:
         (
             {"topology": "", "options": {"site-delay-ms": 5}},
             RequestError,
-            "goes with --topology",
+            "requires --topology",
         ),
         ({"options": {"site-delay-ms": -1}}, RequestError, "from 0 to 10000"),
     ],

@@ -192,8 +192,8 @@ class MySql(DatabaseSystem):
         Partitions and pauses are excluded if they would make single-key reads stale.
         """
         reads_may_lag = reads_own_node(spec) or _galera_reads_lag(spec)
-        promise = ConsistencyOptions.of(spec).promise
-        if reads_may_lag and spec.vocabulary == "kv" and promise != "eventual":
+        guarantee = ConsistencyOptions.of(spec).promise
+        if reads_may_lag and spec.vocabulary == "kv" and guarantee != "eventual":
             return {Fault.KILL: Limit()}
         if len(spec.nodes) == 1 and MySqlOptions.of(spec).log_bin == "off":
             return {**self.fault_model, Fault.POWER: Limit()}

@@ -242,8 +242,7 @@ def cause_of(spec: TestSpec, kind: str, settings: Mapping[str, str]) -> str:
 
     >>> spec = TestSpec(workload="register", nemesis=("kill",), nodes=("n1",))
     >>> cause_of(spec, "lost-write", {"synchronous_commit": "off"})
-    'with synchronous_commit=off, a commit is acknowledged before it is on disk, so a kill may lose
-    it'
+    'with synchronous_commit=off, a commit is acknowledged before it is on disk, so a kill may lose it'
     >>> cause_of(spec, "lost-write", {"synchronous_commit": "on"})
     ''
     """

@@ -29,8 +29,8 @@ _KEY_INDEX: Final = "names"
 _ABSENT: Final = b""
 """Represents an absent key in the script's arguments. An encoded value is never empty."""
 _CAS: Final = """
-local seen = redis.call('GET', KEYS[1])
-if (seen or '') ~= ARGV[1] then return {seen} end
+local current = redis.call('GET', KEYS[1])
+if (current or '') ~= ARGV[1] then return {current} end
 if ARGV[2] == '' then return redis.pcall('DEL', KEYS[1]) end
 return redis.pcall('SET', KEYS[1], ARGV[2])
 """

@@ -187,7 +187,7 @@ class ExistingServers(_Running):
         """
         await asyncio.gather(*(self._log_in(node) for node in self._addresses))
 
-    look = check_logins  # the name in earlier releases
+    look = check_logins  # the released name of this method
 
     async def _log_in(self, node: str) -> None:
         try:

@@ -44,7 +44,7 @@ def find_program(name: str) -> str | None:
 def missing_programs() -> str:
     """Return a message that lists the missing programs, or "" if all are installed."""
     missing = ", ".join(name for name in _PROGRAMS if find_program(name) is None)
-    return missing and f"not installed: {missing} (see CONTRIBUTING.md)"
+    return missing and f"not installed: {missing} (see docs/minitikv/kubernetes.md)"
 
 
 class ControlPlane:

@@ -23,12 +23,12 @@ def test_bank_keeps_its_total_while_the_cluster_grows_and_shrinks():
     steps = [proof["observed"].split("; ") for end in ends for proof in end["proof"]]
     assert steps[:2] == [
         [
-            "3 stores became 5",
+            "resized from 3 to 5 stores",
             "add store n4: the cluster has 3 of 5 stores",
             "add store n5: the cluster has 4 of 5 stores",
         ],
         [
-            "5 stores became 3",
+            "resized from 5 to 3 stores",
             "drain store n5: the cluster has 5 stores, but needs only 3",
             "remove store n5: it no longer holds any data",
             "drain store n4: the cluster has 4 stores, but needs only 3",

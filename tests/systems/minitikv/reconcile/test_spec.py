@@ -19,7 +19,7 @@ from splitbrain.systems.minitikv.reconcile.spec import (
         ("stores = 5\nmax_stores = 4\n", 2, "less than stores"),
         ("stores = 'three'\n", 1, "Expected `int`, got `str`"),
         ("# x\nplacement_drivers = 2\n", 2, "Invalid enum value 2"),
-        ("[recovery]\nrestart_after = '1s'\nreplace_after = 'soon'\n", 3, "no duration"),
+        ("[recovery]\nrestart_after = '1s'\nreplace_after = 'soon'\n", 3, "invalid duration"),
         ("[recovery]\nreplace_after = '1s'\n", 2, "not longer than restart_after"),
         ("stores = 3\n[[rules]]\nmetric = 'disk'\nabove = 80\n", 4, "Write 80% as 0.8"),
         ("[[rules]]\nmetric = 'disk'\nabove = 0.8\nevry = '5m'\n", 4, "did you mean every?"),

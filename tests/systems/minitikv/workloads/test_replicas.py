@@ -84,9 +84,7 @@ def test_replica_that_never_catches_up_fails_require_recovery(
     )  # fmt: skip
     run = run_in_memory(spec, builtin())
     assert run.result.reason == ("not-recovered" if required else None)
-    assert (
-        "region 1 still has replicas that lag behind, on n3" in run.result.summary
-    ) == required
+    assert ("region 1 still has lagging replicas on n3" in run.result.summary) == required
 
 
 @pytest.mark.parametrize(("every_s", "detected"), [(0.0, False), (0.2, True)])
@@ -128,7 +126,7 @@ def test_unsupported_system_and_unknown_check_are_rejected() -> None:
 
     catalog = msgspec.structs.replace(builtin(), systems={"other": Other})
     spec = TestSpec(workload="register", system="other", substrate="sim", options=CHECK)
-    with pytest.raises(Unsupported, match="--check replicas: other has no way to tell"):
+    with pytest.raises(Unsupported, match="other does not support --check replicas"):
         resolve(spec, catalog)
     wrong = TestSpec(workload="register", substrate="sim", options={"check": "replica"})
     with pytest.raises(RequestError, match="replicas"):
