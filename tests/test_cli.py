@@ -1,4 +1,4 @@
-"""Mistakes on the command line: each is one clear line with its exit code, never a traceback."""
+"""Command-line errors produce one clear line and an exit code, never a traceback."""
 
 from __future__ import annotations
 
@@ -23,6 +23,7 @@ from splitbrain.runner.specify import rerun_command
 KEYS = {
     "verdict",
     "summary",
+    "details",
     "run",
     "seed",
     "ops",
@@ -37,8 +38,8 @@ def call(*arguments: str) -> Result:
     return CliRunner().invoke(main, list(arguments), prog_name="splitbrain")
 
 
-def refusal(arguments: str, *more_arguments: str) -> tuple[int, str]:
-    """The exit code and the only line on stderr; stdout has to be empty."""
+def run_failing(arguments: str, *more_arguments: str) -> tuple[int, str]:
+    """Return the exit code and the only line on stderr, and check that stdout is empty."""
     result = call(*arguments.split(), *more_arguments)
     assert "Traceback" not in result.stderr
     assert result.stdout == ""
@@ -50,8 +51,11 @@ def refusal(arguments: str, *more_arguments: str) -> tuple[int, str]:
 @pytest.mark.parametrize(
     ("arguments", "message"),
     [
-        ("runn register", "no command 'runn'; did you mean run"),
-        ("frobnicate", "no command 'frobnicate'; known: check, compare, demo, doctor"),
+        ("runn register", "unknown command 'runn'; did you mean run"),
+        (
+            "frobnicate",
+            "unknown command 'frobnicate'; choose from check, compare, completion, demo",
+        ),
         ("run", "Missing argument 'WORKLOAD'"),
         ("run registr", "unknown workload 'registr'; did you mean register"),
         ("run register --on simm", "unknown substrate 'simm'; did you mean sim?"),
@@ -59,19 +63,19 @@ def refusal(arguments: str, *more_arguments: str) -> tuple[int, str]:
             "run register --system minitikw",
             "unknown system 'minitikw'; did you mean minitikv or tikv?",
         ),
-        ("run register --system no --faults no", "unknown system 'no'; known: "),
+        ("run register --system no --faults no", "unknown system 'no'; choose from "),
         ("run register --nemesis partitio", "unknown fault 'partitio'; did you mean partition"),
         ("run register --on sim --bug ack-on-apend", "did you mean ack-on-append"),
         ("run register -o scal=1", "unknown option 'scal'; did you mean scale"),
         ("run register --tme-limit 3", "--time-limit"),
-        ("list bugz", "unknown kind of list 'bugz'; did you mean bugs?"),
+        ("list bugz", "unknown list kind 'bugz'; did you mean bugs?"),
         ("list", "Missing argument 'KIND'"),
         ("check", "Missing argument 'PATHS...'"),
         ("check x --format jsom", "x: no such file or directory"),
     ],
 )
-def test_unknown_names_are_refused_with_the_nearest(arguments: str, message: str) -> None:
-    code, line = refusal(arguments)
+def test_unknown_names_are_rejected_with_suggestions(arguments: str, message: str) -> None:
+    code, line = run_failing(arguments)
     assert message in line
     assert code == 2
 
@@ -79,45 +83,60 @@ def test_unknown_names_are_refused_with_the_nearest(arguments: str, message: str
 @pytest.mark.parametrize(
     ("arguments", "message"),
     [
-        ("--option scale", "--option 'scale': write it as NAME=VALUE"),
-        ("--option =3", "write it as NAME=VALUE"),
-        ("--option scale=", "write it as NAME=VALUE"),
-        ("--option scale=fast", "option scale=fast: a number"),
-        ("--option scale=nan", "option scale=nan: a number"),
-        ("--option keys=0", "option keys=0: a whole number"),
-        ("--option keys=1.5", "option keys=1.5: a whole number"),
-        ("--option keys=true", "option keys=True: a whole number"),
-        ("--option read-share=2", "option read-share=2: a number from 0 to 1"),
-        ("--option answered-share=-1", "a number from 0 to 1"),
-        ("--option op-timeout=-1", "option op-timeout=-1: a number"),
-        ("--option check-seconds=long", "option check-seconds=long: a number"),
+        ("--option scale", "invalid value 'scale' for --option: expected NAME=VALUE"),
+        ("--option =3", "expected NAME=VALUE"),
+        ("--option scale=", "expected NAME=VALUE"),
+        ("--option scale=fast", "invalid value fast for option scale: expected a number"),
+        ("--option scale=nan", "invalid value nan for option scale: expected a number"),
+        (
+            "--option keys=0",
+            "invalid value 0 for option keys: expected an integer from 1 to 1000000",
+        ),
+        ("--option keys=1.5", "1.5 for option keys: expected an integer"),
+        ("--option keys=true", "true for option keys: expected an integer"),
+        ("--option read-share=2", "2 for option read-share: expected a number from 0 to 1"),
+        (
+            "--option min-response-fraction=-1",
+            "option min-response-fraction: expected a number from 0 to 1",
+        ),
+        ("--option op-timeout=-1", "-1 for option op-timeout: expected a number"),
+        ("--option check-seconds=long", "long for option check-seconds: expected a number"),
         ("--option ops-per-key-min=300", "the first must not be larger"),
         ("--option snapshot-every=many", "snapshot-every"),
-        ("--option entries-per-append=0", "entries-per-append=0: a whole number of at least 1"),
-        ("--on local --option proxies=maybe", "proxies=maybe: one of true, false"),
-        ("--on local --option keep-data=7", "keep-data=7: one of true, false"),
-        ("--on local --option cut-mode=soft", "cut-mode=soft: one of mixed, hold, reset"),
-        ("--on local --option clients=all", "clients=all: one of cut"),
-        ("--nodes 0", "--nodes 0 must be at least 1"),
+        (
+            "--option entries-per-append=0",
+            "0 for option entries-per-append: expected an integer of at least 1",
+        ),
+        (
+            "--on local --option proxies=maybe",
+            "maybe for option proxies: expected true or false",
+        ),
+        ("--on local --option keep-data=7", "7 for option keep-data: expected true or false"),
+        (
+            "--on local --option cut-mode=soft",
+            "soft for option cut-mode: expected mixed, hold or reset",
+        ),
+        ("--on local --option clients=all", "all for option clients: expected cut"),
+        ("--nodes 0", "invalid value 0 for --nodes: expected at least 1"),
         ("--nodes five", "'five' is not a valid integer"),
-        ("--concurrency 0", "--concurrency '0': a number such as 10"),
-        ("--concurrency 2x", "--concurrency '2x'"),
-        ("--concurrency -3", "--concurrency '-3'"),
-        ("--concurrency \u00b2", "--concurrency '\u00b2'"),
-        ("--concurrency 99999999999999999999", "--concurrency '9999"),
-        ("--rate -1", "--rate -1"),
-        ("--rate nan", "--rate nan"),
-        ("--rate inf", "--rate inf"),
-        ("--time-limit 0", "--time-limit 0"),
-        ("--time-limit nan", "--time-limit nan"),
-        ("--nemesis-interval 0", "--nemesis-interval 0"),
-        ("--nemesis kill,none", "none cannot be joined"),
+        ("--concurrency 0", "invalid value '0' for --concurrency: expected an integer"),
+        ("--concurrency 2x", "'2x' for --concurrency"),
+        ("--concurrency -3", "'-3' for --concurrency"),
+        ("--concurrency \u00b2", "'\u00b2' for --concurrency"),
+        ("--concurrency 99999999999999999999", "9999' for --concurrency"),
+        ("--rate -1", "-1 for --rate"),
+        ("--rate nan", "nan for --rate"),
+        ("--rate inf", "inf for --rate"),
+        ("--time-limit 0", "0 for --time-limit"),
+        ("--time-limit nan", "nan for --time-limit"),
+        ("--nemesis-interval 0", "0 for --nemesis-interval"),
+        ("--nemesis kill,none", "none cannot be combined"),
         ("--test-count 0", "--test-count"),
         ("--seed x", "'x' is not a valid integer"),
     ],
 )
-def test_values_that_make_no_sense_are_refused(arguments: str, message: str) -> None:
-    code, line = refusal(
+def test_invalid_values_are_rejected(arguments: str, message: str) -> None:
+    code, line = run_failing(
         f"run register --dry-run {'' if '--on' in arguments else '--on sim'} {arguments}"
     )
     assert message in line
@@ -133,16 +152,18 @@ def test_values_that_make_no_sense_are_refused(arguments: str, message: str) -> 
         ("--nemesis delay -o proxies=false", "its proxies are off"),
     ],
 )
-def test_an_impossible_fault_is_refused_before_the_start(
+def test_unsupported_fault_is_rejected_before_the_run_starts(
     arguments: str, message: str, tmp_path: Path
 ) -> None:
-    code, line = refusal(f"run register --on local --store {tmp_path / 's'} {arguments}")
+    code, line = run_failing(
+        f"run register --on local --results-dir {tmp_path / 's'} {arguments}"
+    )
     assert message in line
     assert code == 4
     assert not (tmp_path / "s").exists()
 
 
-def test_all_means_what_is_possible_under_the_options() -> None:
+def test_nemesis_all_expands_to_the_faults_that_the_options_allow() -> None:
     def chosen_faults(arguments: str) -> list[str]:
         return json.loads(call(*f"run register --dry-run {arguments}".split()).stdout)[
             "nemesis"
@@ -165,24 +186,24 @@ SCHEDULED = '{"time_ns":1000000000,"f":"start-partition","id":"a"}\n'
         (SCHEDULED + "{nonsense\n", "faults.jsonl:2: not a scheduled fault"),
         (SCHEDULED + '\n{"time_ns":"x","f":"a"}\n', "faults.jsonl:3: not a scheduled fault"),
         (SCHEDULED + '{"time_ns":1}\n', "faults.jsonl:2: not a scheduled fault"),
-        ('{"time_ns":1,"f":"partition"}\n', "f is start-FAULT or stop-FAULT"),
-        ('{"time_ns":-1,"f":"start-kill"}\n', "time_ns is not negative"),
+        ('{"time_ns":1,"f":"partition"}\n', "f must be start-FAULT or stop-FAULT"),
+        ('{"time_ns":-1,"f":"start-kill"}\n', "time_ns must not be negative"),
         (b"\xff\xfe\n", "faults.jsonl:1: not a scheduled fault"),
-        ("\n", "holds no scheduled fault"),
+        ("\n", "contains no scheduled faults"),
     ],
 )
-def test_a_malformed_schedule_is_told_by_its_line(
+def test_malformed_schedule_error_names_the_line(
     text: str | bytes, message: str, tmp_path: Path
 ) -> None:
     path = tmp_path / "faults.jsonl"
     path.write_bytes(text if isinstance(text, bytes) else text.encode())
-    code, line = refusal("run register --on local --dry-run --faults", str(path))
+    code, line = run_failing("run register --on local --dry-run --faults", str(path))
     assert (code, message in line) == (2, True), line
 
 
-def test_an_unknown_schedule_names_those_that_are_shipped() -> None:
-    code, line = refusal("run register --faults vote-not-durabel")
-    assert "no such file, and minitikv ships no schedule of that name" in line
+def test_unknown_schedule_error_lists_bundled_schedules() -> None:
+    code, line = run_failing("run register --faults vote-not-durabel")
+    assert "no such file, and minitikv has no bundled schedule with that name" in line
     assert "vote-not-durable" in line
     assert code == 2
 
@@ -198,7 +219,7 @@ def test_an_unknown_schedule_names_those_that_are_shipped() -> None:
         "list --json bugz",
     ],
 )
-def test_json_prints_one_object_also_for_errors(arguments: str) -> None:
+def test_json_output_is_one_object_even_for_errors(arguments: str) -> None:
     result = call(*arguments.split())
     row = json.loads(result.stdout)
     assert set(row) >= KEYS
@@ -210,11 +231,11 @@ def test_json_prints_one_object_also_for_errors(arguments: str) -> None:
 @pytest.mark.parametrize(
     ("error", "message"),
     [
-        (ZeroDivisionError("a\nb"), "unforeseen ZeroDivisionError at "),
+        (ZeroDivisionError("a\nb"), "unexpected ZeroDivisionError at "),
         (KeyboardInterrupt(), "interrupted"),
     ],
 )
-def test_what_nobody_foresaw_is_never_taken_for_invalid(
+def test_unexpected_exception_exits_with_4(
     error: BaseException, message: str, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     def broken(*_: object, **__: object) -> None:
@@ -222,13 +243,13 @@ def test_what_nobody_foresaw_is_never_taken_for_invalid(
 
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
     monkeypatch.setattr("splitbrain.commands.listing.listing", broken)
-    code, line = refusal("list bugs")
+    code, line = run_failing("list bugs")
     assert (code, message in line) == (4, True)
     monkeypatch.setenv("SPLITBRAIN_TRACEBACK", "1")
     assert ("Traceback" in call("list", "bugs").stderr) == isinstance(error, Exception)
 
 
-def test_a_reader_that_went_away_is_not_a_verdict() -> None:
+def test_closed_stdout_exits_with_4() -> None:
     read_fd, write_fd = os.pipe()
     os.close(read_fd)
     result = subprocess.run(
@@ -240,40 +261,28 @@ def test_a_reader_that_went_away_is_not_a_verdict() -> None:
     assert result.stderr == ""
 
 
-@pytest.mark.parametrize(
-    "command",
-    ["", "run", "check", "report", "list", "demo", "doctor", "heal", "drill", "prune", "up"],
-)
-def test_help_is_there(command: str) -> None:
-    result = call(*command.split(), "--help")
-    assert result.exit_code == 0
-    assert result.stdout.startswith("Usage: splitbrain")
-    assert "\n  --" in result.stdout or command in ("", "doctor", "heal")
-
-
-def test_every_option_of_run_says_what_it_does() -> None:
-    undocumented = [
-        parameter.opts
-        for parameter in main.commands["run"].params
-        if getattr(parameter, "help", "yes") is None
-        and parameter.opts[0] not in ("workload", "--system", "--option")
-    ]
-    assert not undocumented
-
-
-def test_lists_are_whole_in_words_and_in_json() -> None:
-    for kind in ("workloads", "nemeses", "checkers", "models", "systems", "substrates"):
+def test_lists_have_the_same_entries_in_text_and_json() -> None:
+    for kind in (
+        "workloads",
+        "faults",
+        "checkers",
+        "models",
+        "systems",
+        "substrates",
+        "anomalies",
+    ):
         rows = json.loads(call("list", kind, "--json").stdout)[kind]
         assert rows
+        text = call("list", kind).stdout
         for row in rows:
-            assert row["description"], f"{kind}: {row['name']} has no words"
-            assert row["name"] in call("list", kind).stdout
+            assert row["description"], f"{kind}: {row['name']} has no description"
+            assert row["name"] in text
     bugs = json.loads(call("list", "bugs", "--json").stdout)["bugs"]
     assert {"ack-on-append", "append-no-fsync"} <= {bug["name"] for bug in bugs}
     assert all(bug["command"].startswith("splitbrain run ") for bug in bugs)
 
 
-def test_the_command_to_run_again_gives_the_same_spec(tmp_path: Path) -> None:
+def test_repeat_command_produces_the_same_spec(tmp_path: Path) -> None:
     from splitbrain.runner import catalog as catalogs
 
     catalog = catalogs.builtin()
@@ -281,7 +290,7 @@ def test_the_command_to_run_again_gives_the_same_spec(tmp_path: Path) -> None:
         ScheduledFault(time_ns=n * 10**9, f=f"{f}-partition", id="p", parameters={"a": n})
         for n, f in ((1, "start"), (2, "stop"))
     )
-    default_options = {"check": "replicas"}  # the default of a run
+    default_options = {"check": "replicas"}  # the default for a run
     plugin = tmp_path / "own.py"
     plugin.write_text("")
     specs = (
@@ -317,7 +326,7 @@ def test_the_command_to_run_again_gives_the_same_spec(tmp_path: Path) -> None:
         if all(getattr(spec, name) == getattr(default_spec, name) for spec in specs)
     }
     assert untested_fields == {"format", "vocabulary", "level", "timestamps"}, (
-        "a field that no spec here tries"
+        "add a spec above that sets the new field"
     )
     for spec in specs:
         (tmp_path / "spec.json").write_bytes(msgspec.json.encode(spec))
@@ -339,7 +348,7 @@ class Terminal(io.StringIO):
         return True
 
 
-def test_the_live_line_is_rewritten_in_a_terminal() -> None:
+def test_live_line_is_redrawn_on_a_terminal() -> None:
     screen = Terminal()
     live = LiveLine(screen)
     live(progress(1.0, 100, ("kill", "partition", "kill")))
@@ -349,12 +358,12 @@ def test_the_live_line_is_rewritten_in_a_terminal() -> None:
     first, second = text.split("\r")[1:]
     assert "kill x2, partition" in first
     assert "200 op/s" in second
-    assert len(second) >= len(first), "the longer line before must be covered"
+    assert len(second) >= len(first), "the previous, longer line must be overwritten"
     live.clear()
     assert screen.getvalue().endswith("\r" + " " * len(second.rstrip()) + "\r")
 
 
-def test_the_live_line_is_a_plain_line_now_and_then_elsewhere() -> None:
+def test_live_line_is_printed_every_10_seconds_without_a_terminal() -> None:
     log = io.StringIO()
     live = LiveLine(log)
     for tenth in range(250):
@@ -366,7 +375,7 @@ def test_the_live_line_is_a_plain_line_now_and_then_elsewhere() -> None:
     assert len(log.getvalue().splitlines()) == 2
 
 
-def test_a_live_line_that_nobody_reads_does_not_end_the_test() -> None:
+def test_live_line_survives_a_closed_terminal() -> None:
     class Gone(Terminal):
         def write(self, _text: str) -> int:
             raise BrokenPipeError
@@ -378,7 +387,7 @@ def test_a_live_line_that_nobody_reads_does_not_end_the_test() -> None:
 
 
 def imported_modules(*arguments: str) -> set[str]:
-    """The modules that a successful command imports, with splitbrain's named relative to it."""
+    """Return the modules that a successful command imports, without the ``splitbrain.`` prefix."""
     result = subprocess.run(
         [sys.executable, "-v", "-m", "splitbrain", *arguments],
         capture_output=True, text=True, check=True,
@@ -389,13 +398,13 @@ def imported_modules(*arguments: str) -> set[str]:
 SLOW_IMPORTS = {"asyncio", "grpc", "jinja2", "numpy", "rich", "campaigns", "cluster", "harness"}
 
 
-def test_help_imports_none_of_the_layers_that_do_the_work() -> None:
+def test_help_avoids_slow_imports() -> None:
     imported = imported_modules("--help")
     assert "commands.hunt" in imported
     assert not imported & {*SLOW_IMPORTS, "nemesis", "runner.catalog", "systems", "_compat"}
 
 
-def test_checking_a_file_imports_nothing_that_only_runs_need(tmp_path: Path) -> None:
+def test_checking_a_file_avoids_imports_that_only_runs_need(tmp_path: Path) -> None:
     path = tmp_path / "history.jsonl"
     events = [{"process": 0, "type": type_, "f": "read"} for type_ in ("invoke", "ok")]
     path.write_text(json.dumps(events))

@@ -1,4 +1,4 @@
-"""However the program ends, exit code 1 always means *invalid*, and 0 *valid*."""
+"""No matter how the program ends, exit code 0 always means *valid* and 1 always means *invalid*."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def run_python(
 
 
 @pytest.mark.parametrize("entry", ENTRY_POINTS, ids=["module", "script"])
-def test_a_broken_installation_is_no_verdict(entry: list[str], tmp_path: Path) -> None:
+def test_broken_installation_exits_with_4(entry: list[str], tmp_path: Path) -> None:
     (tmp_path / "msgspec.py").write_text("import nothing_of_that_name\n")
     result = run_python(tmp_path, *entry, "list", "bugs")
     assert result.returncode == 4
@@ -60,14 +60,14 @@ def test_errors_can_be_imported_without_any_installed_package(tmp_path: Path) ->
     assert run_python(tmp_path, "-S", "-c", script).returncode == 0
 
 
-def test_an_interrupt_while_it_is_loaded_is_told_as_one(tmp_path: Path) -> None:
+def test_interrupt_during_import_is_reported_as_an_interrupt(tmp_path: Path) -> None:
     (tmp_path / "msgspec.py").write_text("raise KeyboardInterrupt\n")
     result = run_python(tmp_path, "-m", "splitbrain", "list", "bugs")
     assert (result.returncode, result.stderr) == (4, "splitbrain: interrupted\n")
 
 
 @pytest.mark.parametrize("raised", ["SystemExit(0)", "SystemExit('no such host')"])
-def test_a_plug_in_cannot_choose_the_exit_code(raised: str, tmp_path: Path) -> None:
+def test_plugin_cannot_choose_the_exit_code(raised: str, tmp_path: Path) -> None:
     (tmp_path / "own.py").write_text(PLUGIN.format(raised=raised))
     arguments = "run mine --load own.py --on sim --time-limit 1 --seed 1"
     result = run_python(
@@ -75,11 +75,11 @@ def test_a_plug_in_cannot_choose_the_exit_code(raised: str, tmp_path: Path) -> N
     )
     assert result.returncode == 4, result.stderr
     (line,) = result.stderr.splitlines()
-    assert "a plug-in wanted to end the program" in line
+    assert "a plugin called sys.exit()" in line
 
 
 @pytest.mark.parametrize("arguments", ["--help", "run --help", "list bugs", "no-such-command"])
-def test_nobody_reads_any_more(arguments: str, tmp_path: Path) -> None:
+def test_closed_output_exits_with_4(arguments: str, tmp_path: Path) -> None:
     read_fd, write_fd = os.pipe()
     os.close(read_fd)
     streams = {"stdout": write_fd, "stderr": write_fd}
@@ -95,7 +95,7 @@ from splitbrain import errors
 from splitbrain.__main__ import main
 def raising(*_):
     raise MemoryError
-listing.listing = errors.tell_unforeseen = raising
+listing.listing = errors.report_unexpected = raising
 main()
 """
     assert run_python(tmp_path, "-c", script, "list", "bugs").returncode == 4

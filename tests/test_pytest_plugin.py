@@ -1,4 +1,4 @@
-"""The pytest plug-in in a user's test suite."""
+"""The pytest plugin, as it behaves in a user's test suite."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from splitbrain.runner.request import run_trial
 
 pytest_plugins = "pytester"
 
-PAGE = Path(__file__).parents[1] / "docs" / "pytest.md"
+PAGE = Path(__file__).parents[1] / "docs" / "guides" / "pytest.md"
 STORE = (
     "import asyncio\n"
     + PAGE.read_text().partition("import asyncio\n")[2].partition("@pytest.mark")[0]
@@ -35,7 +35,7 @@ def test_bad({takes}):
 
 @pytest.fixture(scope="module", autouse=True)
 def _imported(tmp_path_factory):
-    """Inner sessions unload the modules that they import, so those of a run are imported first."""
+    """Import a run's modules up front, because inner pytest sessions unload what they import."""
     settings = {"workload": "register", "nemesis": "partition", "nodes": 2, "time_limit": 1}
     run_trial(settings, store=tmp_path_factory.mktemp("store"), seed=1)
 
@@ -66,14 +66,16 @@ def test_a_valid_run_passes(pytester):
     pytester.makepyfile(GOOD)
     result = run(pytester)
     result.assert_outcomes(passed=1)
-    result.stdout.fnmatch_lines(["splitbrain: base seed * (again: --splitbrain-base-seed *)"])
+    result.stdout.fnmatch_lines(
+        ["splitbrain: base seed * (repeat with --splitbrain-base-seed *)"]
+    )
     assert len(list(pytester.path.glob("store/register/*/report.html"))) == 1
 
 
 @pytest.mark.parametrize(
     ("takes", "body"), [("splitbrain", "assert splitbrain.valid"), ("", "pass"), ("splitbrain", "pass")]
 )  # fmt: skip
-def test_a_failure_says_how_to_see_it_again(pytester, bad, takes, body):
+def test_failure_shows_the_full_verdict_and_how_to_repeat_it(pytester, bad, takes, body):
     bad(takes, body)
     result = run(pytester)
     result.assert_outcomes(failed=1)
@@ -86,11 +88,13 @@ def test_a_failure_says_how_to_see_it_again(pytester, bad, takes, body):
     assert Path(report).is_file()
     repeated_result = run(pytester, "--splitbrain-seed", seed)
     repeated_result.assert_outcomes(failed=1)
-    sentence = re.search(r"^(?:E .*)?(INVALID: .*\.)$", text, flags=re.MULTILINE)[1]
-    assert sentence in repeated_result.stdout.str()
+    verdict = re.search(
+        r"^INVALID: .*\n(  .*\n)+.* operations \(.*\)$", text, flags=re.MULTILINE
+    )[0]
+    assert verdict in repeated_result.stdout.str()
 
 
-def test_what_is_expected_is_no_failure(pytester, bad):
+def test_expected_verdict_passes(pytester, bad):
     bad(more=', expect="invalid"', body="assert splitbrain.invalid and splitbrain.kinds")
     run(pytester).assert_outcomes(passed=1)
     bad(more=', expect="any"', body="pass")
@@ -103,7 +107,7 @@ def test_what_is_expected_is_no_failure(pytester, bad):
     result.stdout.fnmatch_lines(["expected invalid, got VALID: *"])
 
 
-def test_seeds_follow_from_the_base_seed_and_the_id(pytester):
+def test_seeds_are_derived_from_the_base_seed_and_the_test_id(pytester):
     pytester.makepyfile("""
 import pytest
 pytestmark = pytest.mark.splitbrain("register", nodes=1, time_limit=1)
@@ -125,16 +129,16 @@ def test_it(splitbrain, n):
     assert {seed for _, seed in seeds("--splitbrain-seed", "7")} == {"7"}
 
 
-def test_repeats_are_tests_of_their_own(pytester, bad):
+def test_repetitions_are_separate_tests(pytester, bad):
     bad()
     result = run(pytester, "--splitbrain-repeat", "3", "-v")
     result.assert_outcomes(failed=3)
     result.stdout.fnmatch_lines(["*::test_bad?repeat-2? FAILED*"])
-    assert "repeat-" not in "".join(re.findall(r"again .*", result.stdout.str()))
+    assert "repeat-" not in "".join(re.findall(r"repeat  .*", result.stdout.str()))
     run(pytester, "--splitbrain-repeat", "0").stderr.fnmatch_lines(["*must be at least 1"])
 
 
-def test_a_file_of_ones_own_is_loaded_from_beside_the_test(pytester, bad):
+def test_plugin_file_is_loaded_relative_to_the_test(pytester, bad):
     (pytester.path / "sub").mkdir()
     store = pytester.path / "sub" / "mine.py"
     store.write_text(f"{STORE}\nSYSTEMS = {{'mine': Forgetful}}\n")
@@ -157,14 +161,17 @@ def test_a_file_of_ones_own_is_loaded_from_beside_the_test(pytester, bad):
     [
         ('"registre"', "unknown workload 'registre'; did you mean register"),
         ('"register", time=3', "unknown argument 'time'"),
-        ('"register", nodes="many"', "nodes='many': expected a whole number"),
-        ('"register", expect="fine"', "expect='fine': valid, invalid"),
-        ('"register", "kv"', "the marker takes one workload"),
-        ("", "no workload is named"),
-        ('"register", seed="x"', "seed='x': a whole number"),
+        ('"register", nodes="many"', "invalid value 'many' for nodes: expected an integer"),
+        (
+            '"register", expect="fine"',
+            "invalid value 'fine' for expect: expected one of valid, invalid",
+        ),
+        ('"register", "kv"', "the marker takes only the workload as a positional argument"),
+        ("", "no workload was specified"),
+        ('"register", seed="x"', "invalid value 'x' for seed: expected an integer"),
     ],
 )
-def test_malformed_requests_are_told_in_a_line(pytester, arguments, message):
+def test_invalid_request_is_reported_in_one_line(pytester, arguments, message):
     pytester.makepyfile(GOOD.replace('"register", nodes=1, time_limit=2', arguments))
     result = run(pytester)
     text = result.stdout.str()
@@ -174,10 +181,10 @@ def test_malformed_requests_are_told_in_a_line(pytester, arguments, message):
     assert outcomes.get("errors", 0) + outcomes.get("failed", 0) == 1
 
 
-def test_what_nobody_foresaw_is_told_in_a_line(pytester, monkeypatch):
+def test_unexpected_exception_is_reported_in_one_line(pytester, monkeypatch):
     monkeypatch.setattr(
         trial, "run_trial", trial.run_trial
-    )  # so that it is restored at the end
+    )  # restores the function after the inner conftest replaces it
     monkeypatch.setenv("XDG_STATE_HOME", str(pytester.path))
     pytester.makeconftest(
         """
@@ -191,12 +198,12 @@ splitbrain.runner.request.run_trial = run_trial
     result = run(pytester)
     result.assert_outcomes(errors=1)
     result.stdout.fnmatch_lines(
-        ["splitbrain: unforeseen SystemExit at *, which is no verdict*"]
+        ["splitbrain: unexpected SystemExit at *, so no verdict was produced*"]
     )
     assert "run_trial" in (pytester.path / "splitbrain" / "errors.log").read_text()
 
 
-def test_objects_instead_of_names(pytester):
+def test_objects_are_accepted_instead_of_names(pytester):
     pytester.makepyfile("""
 import pytest
 from splitbrain.contracts.spec import TestSpec
@@ -211,9 +218,9 @@ def test_own(splitbrain_run):
         assert one.valid
         assert one.spec.workload == ("own-my-register" if workload is my_register else "own-register")
         assert len(one.history) > 100
-        with pytest.raises(pytest.fail.Exception, match="a name, an object, or what makes one"):
+        with pytest.raises(pytest.fail.Exception, match="a name, an object or a factory function"):
             splitbrain_run(workload, system=3)
-        with pytest.raises(pytest.fail.Exception, match="no frozenset"):
+        with pytest.raises(pytest.fail.Exception, match="for nemesis: expected a name"):
             splitbrain_run(workload, nemesis=[test_own])
 
 async def two(splitbrain_run):
@@ -221,13 +228,13 @@ async def two(splitbrain_run):
 
 def test_inside_a_loop(splitbrain_run):
     import asyncio
-    with pytest.raises(pytest.fail.Exception, match="call it from a plain function"):
+    with pytest.raises(pytest.fail.Exception, match="call it from a synchronous function"):
         asyncio.run(two(splitbrain_run))
 """)
     run(pytester).assert_outcomes(passed=2)
 
 
-def test_an_interrupt_ends_the_run_in_good_order_and_the_session(pytester):
+def test_interrupt_finishes_the_run_and_ends_the_session(pytester):
     pytester.makepyfile("""
 import os, pathlib, pytest, signal, threading, time
 
@@ -262,10 +269,10 @@ def test_the_fixture_without_a_marker_is_an_error(pytester):
     pytester.makepyfile("def test_it(splitbrain): pass")
     result = run(pytester)
     result.assert_outcomes(errors=1)
-    result.stdout.fnmatch_lines(["*write @pytest.mark.splitbrain(*"])
+    result.stdout.fnmatch_lines(["*add @pytest.mark.splitbrain(*"])
 
 
-def test_what_is_not_possible_here_is_skipped(pytester, bad):
+def test_unsupported_test_is_skipped(pytester, bad):
     bad(body="pass")
     store = pytester.path / "store.py"
     store.write_text(
@@ -281,23 +288,33 @@ def test_what_is_not_possible_here_is_skipped(pytester, bad):
     run(pytester, "--splitbrain-unsupported", "fail").assert_outcomes(errors=1)
 
 
-def test_a_substrate_for_all(pytester):
+def test_substrate_option_applies_to_every_test(pytester):
     pytester.makepyfile(GOOD)
     result = run(pytester, "--splitbrain-on", "lokal")
     result.assert_outcomes(errors=1)
     assert "unknown substrate 'lokal'; did you mean local" in result.stdout.str()
 
 
-def test_unknown_fails_or_is_skipped_as_asked(pytester):
+def test_unknown_verdict_fails_or_skips_as_configured(pytester):
     vacuous = GOOD.replace("time_limit=2", 'time_limit=2, options={"read-share": 1.0}')
     pytester.makepyfile(vacuous)
     result = run(pytester)
     result.assert_outcomes(failed=1)
     assert "UNKNOWN: " in result.stdout.str()
-    run(pytester, "--splitbrain-unknown", "skip").assert_outcomes(skipped=1)
+    result = run(pytester, "--splitbrain-unknown", "skip", "-rs")
+    result.assert_outcomes(skipped=1)
+    result.stdout.fnmatch_lines(["SKIPPED * UNKNOWN: *", "  advice *", "report  *"])
 
 
-def test_workers_share_a_drawn_base_seed_and_the_store(pytester):
+@pytest.mark.parametrize("name", ["results_dir", "store"])
+def test_results_directory_is_set_by_flag_or_ini(pytester, name):
+    pytester.makepyfile(GOOD)
+    run(pytester, "-o", f"splitbrain_{name}=from-ini")
+    run(pytester, f"--splitbrain-{name.replace('_', '-')}=from-flag")
+    assert len(list(pytester.path.glob("from-*/latest/report.html"))) == 2
+
+
+def test_xdist_workers_share_the_base_seed_and_the_results_directory(pytester):
     pytester.makepyfile("""
 import pytest
 @pytest.mark.splitbrain("register", nodes=1, time_limit=1)
@@ -317,7 +334,7 @@ def test_it(splitbrain, n):
     assert len(list(pytester.path.glob("store/register/*/result.json"))) == 6
 
 
-def test_other_suites_import_nothing_and_read_nothing_of_it(pytester):
+def test_unrelated_suites_import_only_the_plugin_module(pytester):
     pytester.makepyfile("""
 def test_it():
     import sys
@@ -330,7 +347,7 @@ def test_it():
     assert "base seed" not in result.stdout.str()
 
 
-def test_runs_are_properties_of_a_junit_file(pytester):
+def test_runs_are_recorded_as_junit_properties(pytester):
     pytester.makepyfile(GOOD)
     run(pytester, "--junitxml", "junit.xml").assert_outcomes(passed=1)
     text = (pytester.path / "junit.xml").read_text()
@@ -338,7 +355,7 @@ def test_runs_are_properties_of_a_junit_file(pytester):
     assert '<property name="splitbrain_seed"' in text
 
 
-def test_the_page_is_true(pytester):
+def test_documented_examples_pass(pytester):
     blocks = re.findall(r"```python\n(.*?)```", PAGE.read_text(), flags=re.DOTALL)
     assert len(blocks) == 5
     pytester.makepyfile("\n".join(blocks))

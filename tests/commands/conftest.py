@@ -1,4 +1,4 @@
-"""Runs the command line: in this process, or in a separate one."""
+"""Fixtures that run the command line, either in this process or in a subprocess."""
 
 from __future__ import annotations
 
@@ -9,8 +9,9 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
+from typing import Any
 
 import pytest
 from click.testing import CliRunner, Result
@@ -25,22 +26,22 @@ Invoke = Callable[..., Result]
 
 @pytest.fixture
 def invoke(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Invoke:
-    """``invoke("run", "register", ...)``, with a working and a state directory for each test."""
+    """Run ``invoke("run", "register", ...)`` in the test's own working and state directories."""
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
     monkeypatch.chdir(tmp_path)
 
-    def call(*words: object) -> Result:
-        return CliRunner().invoke(main, [str(word) for word in words], prog_name="splitbrain")
+    def call(*args: object) -> Result:
+        return CliRunner().invoke(main, [str(word) for word in args], prog_name="splitbrain")
 
     return call
 
 
 @pytest.fixture(scope="session")
 def finished(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, Path]:
-    """A valid and an invalid run in simulation; a test must not change them, but copies of them."""
+    """A valid and an invalid simulated run. They are shared, so tests must only modify copies."""
     store = tmp_path_factory.mktemp("finished")
     runs = []
-    for words, code in (
+    for args, code in (
         ("--time-limit 4 --nemesis partition --nemesis-interval 1 --seed 3", 0),
         (
             "--time-limit 5 --nemesis partition --nemesis-interval 1 --bug ack-on-append --seed 2",
@@ -48,7 +49,7 @@ def finished(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, Path]:
         ),
     ):
         run_store = store / str(code)
-        command = f"run register --on sim --store {run_store} {words}"
+        command = f"run register --on sim --results-dir {run_store} {args}"
         result = CliRunner().invoke(main, command.split())
         assert result.exit_code == code, result.output
         runs.append((run_store / "latest").resolve())
@@ -67,13 +68,13 @@ def invalid_run(finished: tuple[Path, Path], tmp_path: Path) -> Path:
 
 @pytest.fixture
 def network_namespaces() -> None:
-    """Skips the test, with the reason, if this machine allows no network namespaces."""
+    """Skip the test if this machine does not allow network namespaces."""
     if reason := NetnsSubstrate().missing.get(Fault.PARTITION):
         pytest.skip(f"netns: {reason}")
 
 
 class Tool:
-    """Starts the tool as a process; all its processes are ended after the test."""
+    """Runs splitbrain in subprocesses, all of which are killed after the test."""
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
@@ -81,9 +82,9 @@ class Tool:
         self.state = directory / "state" / "splitbrain" / "runs"
         self.started: list[subprocess.Popen[str]] = []
 
-    def start(self, *words: object, **environment: str) -> subprocess.Popen[str]:
+    def start(self, *args: object, **environment: str) -> subprocess.Popen[str]:
         child = subprocess.Popen(
-            [sys.executable, "-m", "splitbrain", *map(str, words)],
+            [sys.executable, "-m", "splitbrain", *map(str, args)],
             cwd=self.directory,
             env={**self.environment(), **environment},
             stdout=subprocess.PIPE,
@@ -98,20 +99,20 @@ class Tool:
         return {**os.environ, "XDG_STATE_HOME": str(self.directory / "state")}
 
     def call(
-        self, *words: object, timeout_s: float = 120.0, **environment: str
+        self, *args: object, timeout_s: float = 120.0, **environment: str
     ) -> subprocess.CompletedProcess[str]:
-        child = self.start(*words, **environment)
+        child = self.start(*args, **environment)
         out, err = child.communicate(timeout=timeout_s)
         return subprocess.CompletedProcess(child.args, child.returncode, out, err)
 
     def run_directory(self, wait_s: float = 60.0) -> Path:
-        """The directory of the newest run; waits until there is one."""
+        """Return the directory of the newest run, waiting for one to appear if necessary."""
         latest_link = self.store / "latest"
         wait_for(latest_link.exists, f"{latest_link} to appear", wait_s)
         return latest_link.resolve()
 
     def labelled(self) -> list[int]:
-        """Pids of running processes of this store's runs, found by the label in their environment."""
+        """Return the PIDs of this test's node processes, identified by their environment label."""
         runs = {f"splitbrain-{path.parent.name}-{path.name}" for path in self.store.glob("*/*")}
         pids = []
         for process in procfs.processes():
@@ -153,8 +154,13 @@ def wait_for_fixture() -> Callable[..., None]:
     return wait_for
 
 
+def verdict_of(row: Mapping[str, Any]) -> str:
+    """Return the full verdict in a JSON result as one line, undoing any line wrapping."""
+    return " ".join(" ".join([row["summary"], *row["details"]]).split())
+
+
 def one_line(result: Result | subprocess.CompletedProcess[str]) -> str:
-    """The only line on stderr, without the prefix ``splitbrain:``."""
+    """Return the only line on stderr, without the prefix ``splitbrain:``."""
     err = result.stderr
     assert "Traceback" not in err, err
     lines: Sequence[str] = err.splitlines()

@@ -1,4 +1,4 @@
-"""A client program that stores its data in a file; clients lock it to change it, except with --racy."""
+"""A client program that stores its data in a file, which it locks unless --racy is given."""
 
 import contextlib
 import fcntl
@@ -12,7 +12,7 @@ RACY = "--racy" in sys.argv
 
 @contextlib.contextmanager
 def open_data(path):
-    """A context with the data of the file, which are written back at its end."""
+    """Yield the file's data, and write it back on exit."""
     with open(f"{path}.lock", "w") as lock:
         if not RACY:
             fcntl.flock(lock, fcntl.LOCK_EX)

@@ -1,4 +1,4 @@
-"""``splitbrain check`` and ``report``: whole and truncated runs, and history files in all formats."""
+"""``splitbrain check`` and ``report`` on complete runs, truncated runs and all file formats."""
 
 from __future__ import annotations
 
@@ -13,6 +13,8 @@ from random import Random
 
 import pytest
 from click.testing import Result
+
+from tests.commands.conftest import verdict_of
 
 Invoke = Callable[..., Result]
 OneLine = Callable[[Result], str]
@@ -47,7 +49,9 @@ KV = """\
 
 
 @pytest.mark.parametrize(("read", "verdict"), [("1", "VALID"), ("2", "INVALID")])
-def test_a_small_file_loads_little(read: str, verdict: str, tmp_path: Path) -> None:
+def test_checking_a_small_file_imports_few_modules(
+    read: str, verdict: str, tmp_path: Path
+) -> None:
     path = tmp_path / "history.jsonl"
     path.write_text(JSONL.replace("READ", read))
     program = (
@@ -58,7 +62,7 @@ def test_a_small_file_loads_little(read: str, verdict: str, tmp_path: Path) -> N
     completed = subprocess.run(
         [sys.executable, "-c", program, path], capture_output=True, text=True, check=True
     )
-    sentence, last_line = completed.stdout.splitlines()
+    sentence, *_, last_line = completed.stdout.splitlines()
     assert f": {verdict}: " in sentence
     modules = set(last_line.split())
     assert not modules & {"asyncio", "jinja2", "multiprocessing", "networkx", "numpy", "ssl"}
@@ -71,20 +75,20 @@ def test_a_small_file_loads_little(read: str, verdict: str, tmp_path: Path) -> N
 
 
 @pytest.mark.parametrize(
-    ("words", "more"), [("--budget-seconds 0.01", "time"), ("--budget-mb 1", "memory")]
+    ("args", "more"), [("--budget-seconds 0.01", "time"), ("--budget-mb 1", "memory")]
 )
 @pytest.mark.parametrize("form", ["jsonl", "edn"])
 def test_reading_counts_against_both_budgets(
-    form: str, words: str, more: str, invoke: Invoke, tmp_path: Path
+    form: str, args: str, more: str, invoke: Invoke, tmp_path: Path
 ) -> None:
     path = tmp_path / f"long.{form}"
     text = {"jsonl": JSONL, "edn": EDN}[form].replace("READ", "1")
     path.write_text(re.sub(r'"index":\d+,', "", text) * 20_000)
-    result = invoke("check", path, "--model", "register", "--json", *words.split())
+    result = invoke("check", path, "--model", "register", "--json", *args.split())
     row = json.loads(result.stdout)
     assert (result.exit_code, row["verdict"], row["reason"]) == (3, "unknown", "budget")
-    assert f"while long.{form}" in row["summary"]
-    assert f"allow more {more} with {words.split()[0]}" in row["summary"]
+    assert f"while reading long.{form}" in verdict_of(row)
+    assert f"allow more {more} with {args.split()[0]}" in verdict_of(row)
 
 
 @pytest.mark.parametrize(
@@ -92,38 +96,43 @@ def test_reading_counts_against_both_budgets(
     [(JSONL, "register"), (EDN, "register"), (ETCD, None), (KV, None)],
     ids=["jsonl", "edn", "etcd-log", "kv-text"],
 )
-def test_files_of_every_form_are_judged_by_a_model(
+def test_every_file_format_is_checked_against_a_model(
     text: str, model: str | None, invoke: Invoke, tmp_path: Path
 ) -> None:
-    words = [] if model is None else ["--model", model]
+    args = [] if model is None else ["--model", model]
     for read, code in (("1", 0), ("2", 1)):
         path = tmp_path / f"{read}.txt"
         path.write_text(text.replace("READ", read))
-        result = invoke("check", path, *words)
+        result = invoke("check", path, *args)
         assert result.exit_code == code, result.output
         assert result.stdout.startswith(f"{path}: {('VALID', 'INVALID')[code]}: ")
 
 
 @pytest.mark.parametrize(
-    ("text", "why"),
+    ("text", "message"),
     [
-        ("", "holds no operations"),
-        ("[]", "holds no operations"),
+        ("", "contains no operations"),
+        ("[]", "contains no operations"),
         (JSONL.splitlines()[0], "no operation succeeded"),
         (JSONL.replace('"ok"', '"fail"').replace("READ", "1"), "no operation succeeded"),
-        ("".join(EDN.replace("READ", "nil").splitlines(keepends=True)[2:]), "says anything"),
+        (
+            "".join(EDN.replace("READ", "nil").splitlines(keepends=True)[2:]),
+            "is relevant to the model",
+        ),
     ],
 )
-def test_what_was_not_checked_is_unknown(
-    text: str, why: str, invoke: Invoke, tmp_path: Path
+def test_history_with_nothing_to_check_is_unknown(
+    text: str, message: str, invoke: Invoke, tmp_path: Path
 ) -> None:
     path = tmp_path / "h"
     path.write_text(text)
     result = invoke("check", path, "--model", "register")
-    assert (result.exit_code, why in result.stdout) == (3, True), result.output
+    assert (result.exit_code, message in result.stdout) == (3, True), result.output
 
 
-def test_a_verdict_that_hangs_on_what_nil_means_says_so(invoke: Invoke, tmp_path: Path) -> None:
+def test_verdict_that_depends_on_the_meaning_of_nil_has_a_note(
+    invoke: Invoke, tmp_path: Path
+) -> None:
     path = tmp_path / "h.edn"
     path.write_text(EDN.replace("READ", "nil") + EDN.replace("READ", "1"))
     result = invoke("check", path, "--model", "register", "--json")
@@ -136,15 +145,13 @@ def test_a_verdict_that_hangs_on_what_nil_means_says_so(invoke: Invoke, tmp_path
     assert (explicit_result.exit_code, explicit_result.stderr) == (0, "")
 
 
-def test_indexes_and_times_that_lead_to_two_verdicts_lead_to_none(
-    invoke: Invoke, tmp_path: Path
-) -> None:
+def test_conflicting_indexes_and_times_give_unknown(invoke: Invoke, tmp_path: Path) -> None:
     path = tmp_path / "h.jsonl"
     early = JSONL.replace("READ", "null").replace('"time_ns":30', '"time_ns":1')
     path.write_text(early.replace('"time_ns":40', '"time_ns":2'))
     result = invoke("check", path, "--model", "register")
     assert result.exit_code == 3
-    assert "in the order of its indexes the history is invalid, in that of its times valid" in (
+    assert "the history is invalid when ordered by index, but valid when ordered by time" in (
         result.stdout
     )
 
@@ -162,22 +169,26 @@ READS = """\
 
 
 @pytest.mark.parametrize(
-    ("reads", "verdict", "words"),
+    ("reads", "verdict", "args"),
     [
         ([(9000, 2)], "valid", ""),
-        ([(700, 2)], "unknown", "if it was right until then, the history is invalid"),
-        ([(1, 2)], "unknown", "invalid only by that client's times"),
+        (
+            [(700, 2)],
+            "unknown",
+            "the history is invalid if the clock was correct before that point",
+        ),
+        ([(1, 2)], "unknown", "invalid only if that client's timestamps are trusted"),
         ([(9000, 2), (9100, 1)], "invalid", "read 1 by process 1"),
     ],
 )
-def test_a_client_keeps_its_order_though_its_clock_was_set_back(
-    reads: list[tuple[int, int]], verdict: str, words: str, invoke: Invoke, tmp_path: Path
+def test_client_order_is_kept_when_its_clock_is_set_back(
+    reads: list[tuple[int, int]], verdict: str, args: str, invoke: Invoke, tmp_path: Path
 ) -> None:
     path = tmp_path / "h.jsonl"
     path.write_text(WRITES + "".join(READS % (at, value, at + 50) for at, value in reads))
     result = invoke("check", path, "--model", "register", "--json")
     row = json.loads(result.stdout)
-    assert (row["verdict"], words in row["summary"]) == (verdict, True), row["summary"]
+    assert (row["verdict"], args in verdict_of(row)) == (verdict, True), verdict_of(row)
     if reads:
         assert "the clock of process a was set back at line 3" in result.stderr
 
@@ -186,7 +197,7 @@ def event(process: int, kind: str, f: str, **fields: object) -> str:
     return json.dumps({"process": process, "type": kind, "f": f, **fields}) + "\n"
 
 
-def test_a_cas_that_was_answered_by_false_saw_another_value(
+def test_cas_that_returned_false_observed_a_different_value(
     invoke: Invoke, tmp_path: Path
 ) -> None:
     path = tmp_path / "h.jsonl"
@@ -199,14 +210,14 @@ def test_a_cas_that_was_answered_by_false_saw_another_value(
 
 
 @pytest.mark.parametrize(
-    ("key", "value", "words"),
+    ("key", "value", "args"),
     [
         ("1", 5, 'key "1" is text, and one before it is a number'),
         (1, "5", 'value "5" is text, and one before it is a number'),
     ],
 )
-def test_a_number_that_is_there_as_text_too_is_refused(
-    key: object, value: object, words: str, invoke: Invoke, one_line: OneLine, tmp_path: Path
+def test_mixing_numbers_and_numeric_strings_is_rejected(
+    key: object, value: object, args: str, invoke: Invoke, one_line: OneLine, tmp_path: Path
 ) -> None:
     path = tmp_path / "h.jsonl"
     write = [event(0, kind, "write", key=1, value=5) for kind in ("invoke", "ok")]
@@ -214,12 +225,14 @@ def test_a_number_that_is_there_as_text_too_is_refused(
     path.write_text("".join((*write, *read)))
     result = invoke("check", path, "--model", "kv")
     message = one_line(result)
-    assert (result.exit_code, words in message, "h.jsonl:4:" in message) == (2, True, True), (
+    assert (result.exit_code, args in message, "h.jsonl:4:" in message) == (2, True, True), (
         message
     )
 
 
-def test_several_paths_give_the_worst_and_one_object(invoke: Invoke, tmp_path: Path) -> None:
+def test_several_paths_give_the_worst_exit_code_and_one_json_object(
+    invoke: Invoke, tmp_path: Path
+) -> None:
     good, bad = tmp_path / "good.jsonl", tmp_path / "bad.jsonl"
     good.write_text(JSONL.replace("READ", "1"))
     bad.write_text(JSONL.replace("READ", "2"))
@@ -236,13 +249,13 @@ def test_several_paths_give_the_worst_and_one_object(invoke: Invoke, tmp_path: P
     assert [result["verdict"] for result in row["results"]] == ["valid", "error"]
     completed = invoke("check", tmp_path / "none", bad, "--model", "register")
     assert completed.exit_code == 1, (
-        "invalid is worse than malformed, and is looked for all the same"
+        "later paths are still checked, and invalid takes precedence over an error"
     )
 
 
-@pytest.mark.parametrize("words", ["", "--json"])
-def test_processes_for_many_paths_say_what_one_says(
-    words: str, invoke: Invoke, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("args", ["", "--json"])
+def test_parallel_check_prints_the_same_as_sequential_check(
+    args: str, invoke: Invoke, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     paths = [tmp_path / f"{number}.jsonl" for number in range(12)]
     for number, path in enumerate(paths):
@@ -252,15 +265,29 @@ def test_processes_for_many_paths_say_what_one_says(
     results = []
     for alone_s in (60.0, 0.0):
         monkeypatch.setattr("splitbrain.runner.check._ALONE_S", alone_s)
-        results.append(invoke("check", *paths, "--model", "register", *words.split()))
+        results.append(invoke("check", *paths, "--model", "register", *args.split()))
     sequential, parallel = results
     assert (sequential.exit_code, parallel.exit_code) == (1, 1)
     assert parallel.stderr == sequential.stderr
     assert parallel.stdout == sequential.stdout
-    assert words or sequential.stdout.endswith("12 paths: 9 valid, 2 error, 1 invalid\n")
+    assert args or sequential.stdout.endswith("12 paths: 9 valid, 2 error, 1 invalid\n")
 
 
-def test_open_files_are_checked_here(
+def test_valid_verdicts_take_one_line_when_several_paths_are_checked(invoke: Invoke) -> None:
+    Path("good").write_text(JSONL.replace("READ", "1"))
+    Path("bad").write_text(JSONL.replace("READ", "2"))
+    good, bad = (
+        invoke("check", name, "--model", "register").stdout for name in ("good", "bad")
+    )
+    assert good.endswith("\n2 operations\n")
+    assert bad.endswith("\n1 anomaly in 2 operations\n")
+    both = invoke("check", "good", "bad", "--model", "register").stdout
+    assert both == good.splitlines(keepends=True)[0] + bad
+    row = json.loads(invoke("check", "bad", "--model", "register", "--json").stdout)
+    assert [f"bad: {row['summary']}", *row["details"]] == bad.splitlines()
+
+
+def test_file_descriptor_paths_are_checked_in_this_process(
     invoke: Invoke, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("splitbrain.runner.check._ALONE_S", 0.0)
@@ -283,7 +310,7 @@ def test_open_files_are_checked_here(
         (JSONL.splitlines()[0] + "\n" + JSONL.splitlines()[0] + "\n", ":2: "),
     ],
 )
-def test_a_malformed_line_is_told_by_file_and_line(
+def test_malformed_line_error_names_the_file_and_line(
     text: str, message: str, invoke: Invoke, tmp_path: Path, one_line: OneLine
 ) -> None:
     path = tmp_path / "h.jsonl"
@@ -296,9 +323,9 @@ def test_a_malformed_line_is_told_by_file_and_line(
 
 
 @pytest.mark.parametrize(
-    ("words", "message"),
+    ("args", "message"),
     [
-        ("", "give --model, such as register (see splitbrain list models), or --txn"),
+        ("", "specify --model, such as register (see splitbrain list models), or --txn"),
         ("--model registr", "unknown model 'registr'; did you mean register"),
         ("--model register --engine wgll", "unknown engine 'wgll'; did you mean wgl?"),
         ("--model register --format jsom", "unknown format 'jsom'; did you mean jsonl?"),
@@ -312,17 +339,17 @@ def test_a_malformed_line_is_told_by_file_and_line(
         ("--model register --format etcd-log", "h.jsonl"),
     ],
 )
-def test_check_refuses_what_makes_no_sense(
-    words: str, message: str, invoke: Invoke, tmp_path: Path, one_line: OneLine
+def test_invalid_options_are_rejected(
+    args: str, message: str, invoke: Invoke, tmp_path: Path, one_line: OneLine
 ) -> None:
     path = tmp_path / "h.jsonl"
     path.write_text(JSONL.replace("READ", "1"))
-    result = invoke("check", path, *words.split())
+    result = invoke("check", path, *args.split())
     assert message in one_line(result)
     assert result.exit_code == 2
 
 
-def test_an_unreadable_kind_of_file_is_told(
+def test_unrecognized_file_format_is_reported(
     invoke: Invoke, tmp_path: Path, one_line: OneLine
 ) -> None:
     path = tmp_path / "picture"
@@ -332,7 +359,7 @@ def test_an_unreadable_kind_of_file_is_told(
     assert result.exit_code == 2
 
 
-def test_the_initial_value_counts(invoke: Invoke, tmp_path: Path) -> None:
+def test_initial_value_affects_the_verdict(invoke: Invoke, tmp_path: Path) -> None:
     path = tmp_path / "h.jsonl"
     lines = JSONL.replace("READ", "7").splitlines(keepends=True)[2:]
     path.write_text("".join(lines).replace('"index":2', '"index":0').replace('x":3', 'x":1'))
@@ -343,7 +370,7 @@ def test_the_initial_value_counts(invoke: Invoke, tmp_path: Path) -> None:
 # --- runs -------------------------------------------------------------------------------------------
 
 
-def test_a_finished_run_gets_its_verdict_again(
+def test_rechecking_a_run_gives_the_same_verdict(
     invoke: Invoke, valid_run: Path, invalid_run: Path
 ) -> None:
     for run, code in ((valid_run, 0), (invalid_run, 1)):
@@ -371,22 +398,22 @@ def _verdict_of(data: bytes) -> tuple[object, ...]:
     return result["verdict"], result["summary"], result.get("anomalies")
 
 
-def test_a_run_that_may_only_be_read_is_judged_all_the_same(
+def test_read_only_run_can_be_checked(
     invoke: Invoke, invalid_run: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     from splitbrain.errors import HostError
     from splitbrain.runner import check as module
 
-    def refuse(*_: object) -> None:
+    def fail_to_write(*_: object) -> None:
         raise HostError("cannot write result.json: Read-only file system")
 
-    monkeypatch.setattr(module, "write_result", refuse)
+    monkeypatch.setattr(module, "write_result", fail_to_write)
     result = invoke("check", invalid_run)
     assert result.exit_code == 1
     assert "note: cannot write result.json" in result.stderr
 
 
-def test_a_run_cut_at_any_byte_is_invalid_if_the_anomaly_is_there_else_unfinished(
+def test_truncated_run_is_invalid_or_unfinished(
     invoke: Invoke, valid_run: Path, invalid_run: Path
 ) -> None:
     random = Random(7)
@@ -407,7 +434,7 @@ def test_a_run_cut_at_any_byte_is_invalid_if_the_anomaly_is_there_else_unfinishe
             row = json.loads(result.stdout)
             assert "Traceback" not in result.stderr
             if run is valid_run and cut == len(full_history) - 1:
-                assert row["verdict"] == "valid", "the last line lacks nothing but its end"
+                assert row["verdict"] == "valid", "the last line is missing only its newline"
                 continue
             if run is valid_run:
                 assert row["verdict"] == "unknown"
@@ -446,7 +473,7 @@ def test_a_run_without_a_history_is_unfinished(invoke: Invoke, valid_run: Path) 
         ({"system": "nosuch"}, "unknown system"),
     ],
 )
-def test_a_spec_that_cannot_be_understood_is_told(
+def test_unreadable_spec_is_reported(
     spec: str | dict[str, object],
     message: str,
     invoke: Invoke,
@@ -464,7 +491,7 @@ def test_a_spec_that_cannot_be_understood_is_told(
 
 
 @pytest.mark.parametrize("verb", ["check", "report"])
-def test_what_is_no_run_is_told(
+def test_path_that_is_not_a_run_is_reported(
     verb: str, invoke: Invoke, tmp_path: Path, one_line: OneLine
 ) -> None:
     (tmp_path / "empty").mkdir()
@@ -479,7 +506,7 @@ def test_what_is_no_run_is_told(
 # --- reports ----------------------------------------------------------------------------------------
 
 
-def test_a_report_is_written_again_and_changes_no_verdict(
+def test_regenerating_a_report_keeps_the_verdict(
     invoke: Invoke, invalid_run: Path, tmp_path: Path
 ) -> None:
     old_result = (invalid_run / "result.json").read_bytes()
@@ -495,7 +522,7 @@ def test_a_report_is_written_again_and_changes_no_verdict(
     assert (tmp_path / "r.html").read_text() == first
 
 
-def test_check_writes_a_report_of_a_run_and_of_a_file(
+def test_check_writes_reports_for_runs_and_files(
     invoke: Invoke, invalid_run: Path, tmp_path: Path, one_line: OneLine
 ) -> None:
     result = invoke("check", invalid_run, "--report", tmp_path / "run.html")
@@ -507,14 +534,14 @@ def test_check_writes_a_report_of_a_run_and_of_a_file(
     assert result.exit_code == 1
     assert (tmp_path / "f.html").read_text().startswith("<!doctype html>")
     result = invoke("check", history, invalid_run, "--model", "register", "--report", "x.html")
-    assert "check one path at a time" in one_line(result)
+    assert "--report cannot be used with more than one path" in one_line(result)
 
 
-def test_a_report_that_cannot_be_written_is_one_line(
+def test_unwritable_report_is_reported_in_one_line(
     invoke: Invoke, invalid_run: Path, one_line: OneLine
 ) -> None:
-    for words in (("report", invalid_run, "-o"), ("check", invalid_run, "--report")):
-        result = invoke(*words, "/proc/none/r.html")
+    for args in (("report", invalid_run, "-o"), ("check", invalid_run, "--report")):
+        result = invoke(*args, "/proc/none/r.html")
         assert "cannot write the report /proc/none/r.html" in one_line(result)
         assert result.exit_code == 4
 
@@ -537,8 +564,8 @@ IDS_EDN = """\
 """
 
 
-def write_history(path: Path, text: str, **words: str) -> Path:
-    for name, value in words.items():
+def write_history(path: Path, text: str, **args: str) -> Path:
+    for name, value in args.items():
         text = text.replace(name, value)
     path.write_text(text)
     return path
@@ -553,7 +580,7 @@ def write_history(path: Path, text: str, **words: str) -> Path:
         ("nil", "nil", (), 1, "lost-element"),
     ],
 )
-def test_a_set_in_edn(
+def test_set_history_in_edn(
     first: str,
     second: str,
     flags: tuple[str, ...],
@@ -570,7 +597,7 @@ def test_a_set_in_edn(
     )
 
 
-def test_a_set_in_json_lines_with_its_report(invoke: Invoke, tmp_path: Path) -> None:
+def test_set_history_in_json_lines_with_a_report(invoke: Invoke, tmp_path: Path) -> None:
     lines = [
         {"process": 0, "type": "invoke", "f": "add", "key": 3, "value": 1},
         {"process": 0, "type": "ok", "f": "add", "key": 3, "value": 1},
@@ -598,19 +625,22 @@ def test_unique_ids(other: str, code: int, invoke: Invoke, tmp_path: Path) -> No
 
 
 @pytest.mark.parametrize(
-    ("words", "message"),
+    ("args", "message"),
     [
-        ("--model register --linearizable", "--linearizable means nothing to --model register"),
-        ("--model set --initial 3", "--initial means nothing to --model set"),
-        ("--model set --engine wgl", "--engine means nothing to --model set"),
+        (
+            "--model register --linearizable",
+            "--linearizable does not apply to --model register",
+        ),
+        ("--model set --initial 3", "--initial does not apply to --model set"),
+        ("--model set --engine wgl", "--engine does not apply to --model set"),
         ("--model sett", "unknown model 'sett'; did you mean set"),
         ("--model unique-ids", "h.edn:1: unique-ids has no function 'add'"),
     ],
 )
-def test_what_means_nothing_is_refused(
-    words: str, message: str, invoke: Invoke, one_line: OneLine, tmp_path: Path
+def test_options_and_operations_of_other_models_are_rejected(
+    args: str, message: str, invoke: Invoke, one_line: OneLine, tmp_path: Path
 ) -> None:
     path = write_history(tmp_path / "h.edn", SET_EDN, FIRST="[1]", SECOND="[1]")
-    result = invoke("check", path, *words.split())
+    result = invoke("check", path, *args.split())
     assert result.exit_code == 2, result.output
     assert message in one_line(result)

@@ -1,4 +1,4 @@
-"""What ``check`` accepts as a path: store directories, gzip, Plume's format, and runs with options."""
+"""The inputs of ``check``: store directories, gzip files, Plume's format, and runs with options."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ def test_a_store_provides_the_history_the_model_and_its_parameters(invoke: Invok
     for path in (directory, "store", "store/latest", "store/db 1.0"):
         result = invoke("check", path)
         assert "sum to 99, not 100" in result.stdout
-        assert "the model is bank, according to the workload in jepsen.log" in result.stderr
+        assert "using the model bank, from the workload in jepsen.log" in result.stderr
     assert invoke("check", "store", "--total", 99).exit_code == 0
     assert invoke("export", "store", "--format", "edn").stdout == BANK
 
@@ -62,7 +62,7 @@ def test_a_store_provides_the_history_the_model_and_its_parameters(invoke: Invok
 @pytest.mark.parametrize(
     ("files", "code", "message"),
     [
-        ({"history.txt": WRITE_SKEW}, 1, "according to the name of the test's directory"),
+        ({"history.txt": WRITE_SKEW}, 1, "from the name of the test's directory"),
         ({"history.txt.gz": gzip.compress(WRITE_SKEW.encode())}, 1, "reading history.txt.gz"),
         (
             {
@@ -70,7 +70,7 @@ def test_a_store_provides_the_history_the_model_and_its_parameters(invoke: Invok
                 "jepsen.log": log(":consistency-models (:read-committed)"),
             },
             0,
-            "--level is read-committed",
+            "using --level read-committed",
         ),
         (
             {
@@ -78,13 +78,17 @@ def test_a_store_provides_the_history_the_model_and_its_parameters(invoke: Invok
                 "jepsen.log": log(":consistency-models [:linearizable]"),
             },
             2,
-            "give --level",
+            "choose one with --level",
         ),
-        ({"history.txt": WRITE_SKEW, "jepsen.log": log(":workload :other")}, 2, "give --model"),
+        (
+            {"history.txt": WRITE_SKEW, "jepsen.log": log(":workload :other")},
+            2,
+            "specify --model",
+        ),
         ({"jepsen.log": log()}, 2, "only in test.jepsen, Jepsen's binary format"),
     ],
 )
-def test_stores_with_other_files(
+def test_store_directory_variants(
     files: dict[str, str | bytes], code: int, message: str, invoke: Invoke
 ) -> None:
     store("txn-rw-register", files)
@@ -113,7 +117,7 @@ PACKED = gzip.compress(BANK.encode())
     ],
     ids=range(9),
 )
-def test_gzip(data: bytes, message: str, invoke: Invoke) -> None:
+def test_gzip_files_are_read_or_rejected(data: bytes, message: str, invoke: Invoke) -> None:
     Path("h.gz").write_bytes(data)
     result = invoke("check", "h.gz", "--model", "bank")
     assert message in result.output
@@ -139,7 +143,7 @@ def test_an_error_in_a_compressed_pipe_names_its_line(invoke: Invoke) -> None:
 
 
 @pytest.mark.parametrize(
-    ("lines", "words", "code", "message"),
+    ("lines", "args", "code", "message"),
     [
         ("w(1,1,0,0) r(1,0,1,1)", "", 0, "holds: strong-session-serializable\n"),
         ("w(1,1,0,0) r(1,0,0,1)", "", 1, "INVALID"),
@@ -157,9 +161,9 @@ def test_an_error_in_a_compressed_pipe_names_its_line(invoke: Invoke) -> None:
         ("w(1,5,0,0)", "--independent", 2, "--independent does not apply"),
     ],
 )
-def test_plume_format(lines: str, words: str, code: int, message: str, invoke: Invoke) -> None:
+def test_plume_format(lines: str, args: str, code: int, message: str, invoke: Invoke) -> None:
     Path("h.txt").write_text(lines.replace(" ", "\n"))
-    result = invoke("check", "h.txt", *words.split())
+    result = invoke("check", "h.txt", *args.split())
     assert message in result.output
     assert result.exit_code == code
 
@@ -168,8 +172,8 @@ def test_plume_format(lines: str, words: str, code: int, message: str, invoke: I
 
 
 def test_a_run_is_checked_at_another_level_without_changing_its_result(invoke: Invoke) -> None:
-    words = "run append --on sim --time-limit 3 --seed 1 -o txn-mode=optimistic"
-    assert invoke(*words.split()).exit_code == 0
+    args = "run append --on sim --time-limit 3 --seed 1 -o txn-mode=optimistic"
+    assert invoke(*args.split()).exit_code == 0
     stored = Path("store/latest/result.json").read_bytes()
     result = invoke(
         "check", "store/latest", "--level", "serializable", "--json", "--report", "r.html"
@@ -179,7 +183,7 @@ def test_a_run_is_checked_at_another_level_without_changing_its_result(invoke: I
     assert Path("store/latest/result.json").read_bytes() == stored
     assert "--witness has no effect" in invoke("check", "store/latest", "--witness").stderr
     notes = invoke("check", "store/latest", "--txn", "list-append").stderr
-    assert "the last reads are missing no acknowledged write" in notes
+    assert "the final reads contain every acknowledged write" in notes
 
 
 def test_an_option_reaches_a_wrapped_checker_of_a_run(invoke: Invoke, valid_run: Path) -> None:
@@ -188,17 +192,17 @@ def test_an_option_reaches_a_wrapped_checker_of_a_run(invoke: Invoke, valid_run:
 
 
 @pytest.mark.parametrize(
-    "words",
+    "args",
     [
         "--level serializable", "--initial 0", "--initial null", "--nil-reads value", "--linearizable",
         "--versions process", "--independent", "--format edn", "--total 0", "--converge-seconds 0",
         "--engine fastest", "--independent --model register",
     ],
 )  # fmt: skip
-def test_no_option_is_ignored_for_a_run(words: str, invoke: Invoke, valid_run: Path) -> None:
+def test_no_option_is_ignored_for_a_run(args: str, invoke: Invoke, valid_run: Path) -> None:
     stored = (valid_run / "result.json").read_bytes()
-    result = invoke("check", valid_run, *words.split())
-    assert words.split()[0].lstrip("-") in result.stderr
+    result = invoke("check", valid_run, *args.split())
+    assert args.split()[0].lstrip("-") in result.stderr
     assert result.exit_code == 2
     assert (valid_run / "result.json").read_bytes() == stored
 

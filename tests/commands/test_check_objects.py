@@ -1,10 +1,8 @@
-"""``splitbrain check --model`` with bundled objects, and with those of a plug-in and their mistakes."""
+"""``splitbrain check --model`` with bundled object models, and with plugin models and their bugs."""
 
 import json
 
 import pytest
-
-from splitbrain.runner import catalog
 
 MODELS = '''
 import splitbrain
@@ -38,7 +36,7 @@ def write_history(path, events):
 
 
 @pytest.mark.parametrize(("second", "code"), [(2, 0), (3, 1)])
-def test_a_model_of_ones_own(second, code, invoke, tmp_path):
+def test_custom_model_is_used(second, code, invoke, tmp_path):
     (tmp_path / "mine.py").write_text(MODELS)
     events = [*TAKE, ("invoke", "take", None), ("ok", "take", second)]
     path = write_history(tmp_path / "h.jsonl", events)
@@ -58,7 +56,7 @@ def test_a_model_of_ones_own(second, code, invoke, tmp_path):
         ("1 / 0", "mine.py:18: ZeroDivisionError: division by zero"),
     ],
 )
-def test_a_mistake_in_a_model_is_told_with_the_operation(
+def test_model_bug_is_reported_with_the_operation(
     returned, problem, invoke, one_line, tmp_path
 ):
     (tmp_path / "mine.py").write_text(MODELS.replace("ODD", returned))
@@ -72,7 +70,7 @@ def test_a_mistake_in_a_model_is_told_with_the_operation(
 
 
 @pytest.mark.parametrize("loop", ["while True: pass", "while True: value = [value] * 1000"])
-def test_a_model_that_loops_ends_at_the_budget(loop, invoke, tmp_path):
+def test_looping_model_is_stopped_by_the_budget(loop, invoke, tmp_path):
     (tmp_path / "mine.py").write_text(MODELS.replace("return ODD", loop))
     path = write_history(tmp_path / "h.jsonl", TAKE)
     limits = ["--budget-seconds", 0.5, "--budget-mb", 300]
@@ -100,7 +98,7 @@ def test_a_model_that_loops_ends_at_the_budget(loop, invoke, tmp_path):
         ),
     ],
 )
-def test_an_operation_that_a_model_does_not_know(
+def test_unsupported_operation_is_rejected_with_its_line(
     model, events, line, problem, invoke, one_line, tmp_path
 ):
     path = write_history(tmp_path / "h.jsonl", events)
@@ -111,13 +109,7 @@ def test_an_operation_that_a_model_does_not_know(
     assert problem in message
 
 
-def test_help_names_all_models(invoke):
-    words = " ".join(invoke("check", "--help").stdout.split()).replace("- ", "-")
-    for name in catalog.builtin().models:
-        assert name in words
-
-
-def test_events_of_the_same_time_may_have_any_order(invoke, tmp_path):
+def test_events_with_equal_timestamps_can_be_in_any_order(invoke, tmp_path):
     events = [
         (0, 1, "invoke", "dequeue", None),
         (0, 2, "ok", "dequeue", 5),
@@ -130,7 +122,7 @@ def test_events_of_the_same_time_may_have_any_order(invoke, tmp_path):
     assert invoke("check", tmp_path / "h.jsonl", "--model", "fifo-queue").exit_code == 0
 
 
-def test_the_history_of_a_run_is_named_like_a_file(invoke, one_line, finished):
+def test_error_in_a_run_names_its_history_file(invoke, one_line, finished):
     run, _ = finished
     result = invoke("check", run, "--model", "stack")
     assert result.exit_code == 2

@@ -1,4 +1,4 @@
-"""``splitbrain check --txn``: formats of files, isolation levels, and malformed input."""
+"""``splitbrain check --txn``: file formats, isolation levels and malformed input."""
 
 from __future__ import annotations
 
@@ -42,21 +42,21 @@ REGISTERS_EDN = SKEW_EDN.replace("append", "w").replace("[]", "nil")
         ("rw-register", "skew.edn", REGISTERS_EDN),
     ],
 )
-def test_the_level_decides(
+def test_verdict_depends_on_the_level(
     model: str, name: str, text: str, invoke: Invoke, tmp_path: Path
 ) -> None:
     path = tmp_path / name
     path.write_text(text)
-    words = ("check", path, "--txn", model)
-    result = invoke(*words, "--level", "serializable")
+    args = ("check", path, "--txn", model)
+    result = invoke(*args, "--level", "serializable")
     assert result.exit_code == 1
     assert "write skew: T1 before T2, because T1 read key " in result.stdout
-    result = invoke(*words, "--level", "snapshot-isolation", "--json")
+    result = invoke(*args, "--level", "snapshot-isolation", "--json")
     row = json.loads(result.stdout)
     assert (result.exit_code, row["verdict"]) == (0, "valid")
-    if model == "list-append":  # of registers only that is looked for which the level needs
+    if model == "list-append":  # for registers, allowed anomalies are not searched for
         assert "1 G2-item" in row["summary"]
-    result = invoke(*words)
+    result = invoke(*args)
     assert result.exit_code == 1
 
 
@@ -83,7 +83,7 @@ def test_the_level_decides(
         ('"process":1,"type":"invoke"', '"process":2,"type":"invoke"', 4, "without an open"),
     ],
 )
-def test_what_is_refused_of_registers(
+def test_malformed_register_transactions_are_rejected(
     old: str,
     new: str,
     line: int,
@@ -92,7 +92,9 @@ def test_what_is_refused_of_registers(
     one_line: OneLine,
     tmp_path: Path,
 ) -> None:
-    refused(("rw-register", REGISTERS), (old, new), (line, problem), invoke, one_line, tmp_path)
+    assert_rejected(
+        ("rw-register", REGISTERS), (old, new), (line, problem), invoke, one_line, tmp_path
+    )
 
 
 @pytest.mark.parametrize(
@@ -122,7 +124,7 @@ def test_what_is_refused_of_registers(
         ('"process":1,"type":"invoke"', '"process":2,"type":"invoke"', 4, "without an open"),
     ],
 )
-def test_what_is_refused(
+def test_malformed_list_transactions_are_rejected(
     old: str,
     new: str,
     line: int,
@@ -131,10 +133,12 @@ def test_what_is_refused(
     one_line: OneLine,
     tmp_path: Path,
 ) -> None:
-    refused(("list-append", SKEW), (old, new), (line, problem), invoke, one_line, tmp_path)
+    assert_rejected(
+        ("list-append", SKEW), (old, new), (line, problem), invoke, one_line, tmp_path
+    )
 
 
-def refused(
+def assert_rejected(
     history: tuple[str, str],
     change: tuple[str, str],
     expected: tuple[int, str],
@@ -161,10 +165,10 @@ def refused(
         ("rw-register", "skew.jsonl", REGISTERS),
     ],
 )
-def test_databases_beside_each_other(
+def test_independent_databases_are_checked_separately(
     model: str, name: str, text: str, invoke: Invoke, tmp_path: Path
 ) -> None:
-    """As in jepsen.independent, the value of an operation is a pair of database and transaction."""
+    """As in jepsen.independent, each operation's value is a [database transaction] pair."""
     path = tmp_path / name
     lines = [
         re.sub(r"(value\W+)(\[\[.*\]\])", rf"\1[{database}\2]", line)
@@ -172,39 +176,39 @@ def test_databases_beside_each_other(
         for line in text.strip("[]\n").splitlines()
     ]
     path.write_text("\n".join(lines))
-    words = ("check", path, "--txn", model, "--json")
-    row = json.loads(invoke(*words, "--level", "serializable").stdout)
+    args = ("check", path, "--txn", model, "--json")
+    row = json.loads(invoke(*args, "--level", "serializable").stdout)
     explanations = [
         anomaly["explanation"].partition(": T1 ")[0] for anomaly in row["anomalies"]
     ]
     assert explanations == ["key 7: write skew", "key 8: write skew"]
-    assert invoke(*words, "--level", "snapshot-isolation").exit_code == 0
+    assert invoke(*args, "--level", "snapshot-isolation").exit_code == 0
 
 
 @pytest.mark.parametrize(
-    ("words", "message"),
+    ("args", "message"),
     [
         ("--txn list-append --level serialisable", "did you mean serializable"),
-        ("--txn list-append --model register", "give one of them"),
-        ("--model register --level serializable", "--level is for transactions"),
-        ("--txn list-append --initial 3", "--initial means nothing"),
-        ("--txn list-append --versions process", "--versions means nothing"),
+        ("--txn list-append --model register", "cannot be used together"),
+        ("--model register --level serializable", "--level applies only to transactions"),
+        ("--txn list-append --initial 3", "--initial does not apply"),
+        ("--txn list-append --versions process", "--versions does not apply"),
         ("--txn rw-register --versions proces", "did you mean process"),
     ],
 )
-def test_options_that_do_not_fit(
-    words: str, message: str, invoke: Invoke, one_line: OneLine, tmp_path: Path
+def test_incompatible_options_are_rejected(
+    args: str, message: str, invoke: Invoke, one_line: OneLine, tmp_path: Path
 ) -> None:
     path = tmp_path / "skew.jsonl"
     path.write_text(SKEW)
-    result = invoke("check", path, *words.split())
+    result = invoke("check", path, *args.split())
     assert result.exit_code == 2
     assert message in one_line(result)
 
 
 @pytest.mark.parametrize("budget", ["--budget-seconds 0.2", "--budget-mb 60"])
-def test_a_budget_ends_in_unknown(budget: str, tool: Any, tmp_path: Path) -> None:
-    """In a separate process, because a memory budget applies to the whole process."""
+def test_exceeding_a_budget_gives_unknown(budget: str, tool: Any, tmp_path: Path) -> None:
+    """This uses a subprocess, because a memory budget applies to the whole process."""
     path = tmp_path / "long.jsonl"
     lines = []
     for number in range(60_000):
@@ -217,11 +221,11 @@ def test_a_budget_ends_in_unknown(budget: str, tool: Any, tmp_path: Path) -> Non
     assert (completed.returncode, row["verdict"], row["reason"]) == (3, "unknown", "budget")
 
 
-def test_a_run_of_ours_is_judged_by_what_its_clients_saw(
+def test_run_can_be_checked_from_client_observations_alone(
     invoke: Invoke, tmp_path: Path
 ) -> None:
-    words = ("--on", "sim", "--seed", 1, "--time-limit", 4, "--store", tmp_path, "--json")
-    run = json.loads(invoke("run", "append", *words).stdout)["run"]
+    args = ("--on", "sim", "--seed", 1, "--time-limit", 4, "--results-dir", tmp_path, "--json")
+    run = json.loads(invoke("run", "append", *args).stdout)["run"]
     result = invoke(
         "check", run, "--txn", "list-append", "--level", "strong-snapshot-isolation"
     )

@@ -1,4 +1,4 @@
-"""``splitbrain check``: a model uses every value and option that it is given, or rejects it."""
+"""``splitbrain check``: a model either uses or rejects every value and option that it is given."""
 
 import itertools
 import json
@@ -17,9 +17,9 @@ VALID, INVALID, UNKNOWN = 0, 1, 3
 
 
 def history_file(directory, script):
-    """Sequential operations as EDN: ``[process] f[?!] request [-> response [extra fields]]``.
+    """Write sequential operations as EDN: ``[process] f[?!] request [-> response [extra fields]]``.
 
-    ``?`` is a timeout and ``!`` a failure.  Operations are separated by semicolons.
+    ``?`` marks a timeout and ``!`` a failure. Operations are separated by semicolons.
     """
     lines = []
     for operation in script.split(";"):
@@ -116,7 +116,7 @@ VERDICTS = [
     ("fifo-queue --initial [1,2]", "drain?; dequeue -> nil", VALID),
     ("priority-queue", "enqueue 2; enqueue 1; drain -> [1 2]", VALID),
     ("priority-queue", "enqueue 2; enqueue 1; drain -> [2 1]", INVALID),
-    # Nothing observed the state
+    # No operation observed the state
     ("register", "write 1; write 2; read?", UNKNOWN),
     ("kv", 'append "a"; cas? ["a" "b"]; read -> nil', UNKNOWN),
     ("counter", "add 2; read?; add 1", UNKNOWN),
@@ -132,7 +132,7 @@ VERDICTS = [
     ),
     ("mutex", "0 acquire [:a nil]; 1 acquire [:b nil]", VALID),
     ("priority-queue", "enqueue [2 :a]; enqueue [1 :b]; dequeue -> [1 :b]", VALID),
-    # The server's order
+    # An order reported by the server
     ("fifo-queue --order n", "enqueue 1 -> {:n 0}; drain -> [{:value 1, :n 0}]", VALID),
     ("fifo-queue --order n", "enqueue 1 -> {:n 0}; dequeue -> {:value 1, :n 0}", VALID),
     ("fifo-queue --order n", "enqueue 1 -> {:n 0}; enqueue 2 -> {:n 0}; dequeue -> 1", INVALID),
@@ -154,7 +154,7 @@ VERDICTS = [
 
 
 @pytest.mark.parametrize(("options", "script", "code"), VERDICTS)
-def test_values_are_used(options, script, code, invoke, tmp_path):
+def test_values_affect_the_verdict(options, script, code, invoke, tmp_path):
     result = invoke("check", history_file(tmp_path, script), "--model", *options.split())
     assert result.exit_code == code, result.output
 
@@ -186,7 +186,7 @@ def test_values_are_used(options, script, code, invoke, tmp_path):
         pytest.param(
             "register", f"write {'[' * 300}{']' * 300}", 1, "nested deeper", id="deep"
         ),
-        ("counter", "add [:a 1]", 1, "give --independent"),
+        ("counter", "add [:a 1]", 1, "add --independent"),
     ],
 )
 def test_other_values_are_rejected_with_line_and_field(
@@ -204,8 +204,8 @@ def test_other_values_are_rejected_with_line_and_field(
     [
         ("counter --initial [1]", "read -> 1", "(--initial) is a number, not [1]"),
         ('fifo-queue --initial {"a":1}', "dequeue -> 1", "a list of elements"),
-        ("lock --initial 1", "acquire", "--initial means nothing"),
-        ("stack --nil-reads wildcard", "pop -> nil", "--nil-reads means nothing"),
+        ("lock --initial 1", "acquire", "--initial does not apply"),
+        ("stack --nil-reads wildcard", "pop -> nil", "--nil-reads does not apply"),
         ("fifo-queue --order n", "enqueue 1; dequeue -> {:value 1, :n 4}", "has no effect"),
     ],
 )
@@ -216,10 +216,10 @@ def test_an_option_without_effect_is_rejected(
     assert (result.exit_code, problem in one_line(result)) == (2, True)
 
 
-def test_pairs_that_may_be_keyed_suggest_independent(invoke, tmp_path):
+def test_values_that_look_like_keyed_pairs_suggest_independent(invoke, tmp_path):
     path = history_file(tmp_path, "0 acquire [:a :c0]; 1 acquire [:b :c1]")
     result = invoke("check", path, "--model", "lock")
-    assert (result.exit_code, "give --independent" in result.stdout) == (INVALID, True)
+    assert (result.exit_code, "add --independent" in result.stdout) == (INVALID, True)
     assert invoke("check", path, "--model", "lock", "--independent").exit_code == VALID
 
 
@@ -394,7 +394,7 @@ def test_custom_models_receive_plain_values(options, script, code, invoke, tmp_p
     assert result.exit_code == code, result.output
 
 
-def test_a_map_of_a_json_file_matches_numeric_keys(invoke, tmp_path):
+def test_json_object_keys_match_numeric_keys(invoke, tmp_path):
     (tmp_path / "mine.py").write_text(CUSTOM)
     values = {"invoke": None, "ok": {"balances": {0: 10, 1: 0}, "empty": [1]}}
     events = [{"process": 0, "type": t, "f": "read", "value": v} for t, v in values.items()]

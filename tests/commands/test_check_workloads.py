@@ -13,9 +13,9 @@ Invoke = Callable[..., Result]
 
 
 def edn(script: str) -> str:
-    """A history of operations ``[@SECONDS] PROCESS F ARGUMENT => TYPE RESULT [| FIELDS]``.
+    """Build a history from operations ``[@SECONDS] PROCESS F ARGUMENT => TYPE RESULT [| FIELDS]``.
 
-    Operations are separated by semicolons.  Without an ``@`` in the script, events have no times.
+    Operations are separated by semicolons. If the script has no ``@``, the events have no times.
     """
     lines: list[str] = []
     time_ns = 0
@@ -38,9 +38,9 @@ def edn(script: str) -> str:
     return "".join(lines)
 
 
-def check(invoke: Invoke, script: str, words: str) -> Result:
+def check(invoke: Invoke, script: str, args: str) -> Result:
     Path("h.edn").write_text(edn(script))
-    return invoke("check", "h.edn", "--model", *words.split())
+    return invoke("check", "h.edn", "--model", *args.split())
 
 
 TRANSFER = "0 transfer {:from 0, :to 1, :amount 5} => ok"
@@ -59,7 +59,7 @@ def poll(*offsets: int, process: int = 1) -> str:
 
 
 @pytest.mark.parametrize(
-    ("words", "script", "expected", "note"),
+    ("args", "script", "expected", "note"),
     [
         ("bank", f"{TRANSFER}; 1 read nil => ok {{0 5, 1 5}}", "valid", "inferred a total of 10"),
         ("bank --total 11", "1 read nil => ok {0 5, 1 5}", "wrong-total", "inferred 2 accounts"),
@@ -130,13 +130,13 @@ def poll(*offsets: int, process: int = 1) -> str:
         ),
         ("total-queue", "0 enqueue 1 => ok; 0 drain nil => ok [1 1]", "valid", "more than once"),
         (
-            "total-queue --promise exactly-once",
+            "total-queue --guarantee exactly-once",
             "0 enqueue 1 => ok; 0 drain nil => ok [1 1]",
             "duplicate-element",
             "",
         ),
         (
-            "total-queue --promise fifo",
+            "total-queue --guarantee fifo",
             "0 enqueue 1 => ok; 0 enqueue 2 => ok; 0 drain nil => ok [2 1]",
             "out-of-order",
             "",
@@ -175,15 +175,15 @@ def poll(*offsets: int, process: int = 1) -> str:
     ],
 )  # fmt: skip
 def test_verdicts_and_notes(
-    words: str, script: str, expected: str, note: str, invoke: Invoke
+    args: str, script: str, expected: str, note: str, invoke: Invoke
 ) -> None:
-    row = json.loads(check(invoke, script, f"{words} --json").stdout)
+    row = json.loads(check(invoke, script, f"{args} --json").stdout)
     assert (row["reason"] or (row["anomalies"] or [{"kind": "valid"}])[0]["kind"]) == expected
     assert note in " ".join(row["notes"])
 
 
 @pytest.mark.parametrize(
-    ("words", "script", "message"),
+    ("args", "script", "message"),
     [
         (
             "bank",
@@ -221,7 +221,7 @@ def test_verdicts_and_notes(
         ("total-queue", "0 enqueue 1 => ok false", "h.edn:2: field value"),
         ("total-queue", "0 peek nil => ok 1", "h.edn:1: a queue has no function 'peek'"),
         (
-            "total-queue --promise fifo",
+            "total-queue --guarantee fifo",
             "0 enqueue 1 => ok; 0 enqueue 1 => ok",
             "h.edn:3: field",
         ),
@@ -229,15 +229,15 @@ def test_verdicts_and_notes(
         ("kafka", f"{SENDS}; {SENDS}", "h.edn:7: field value"),
     ],
 )
-def test_what_a_model_cannot_use_is_rejected(
-    words: str, script: str, message: str, invoke: Invoke
+def test_values_that_a_model_cannot_use_are_rejected(
+    args: str, script: str, message: str, invoke: Invoke
 ) -> None:
-    result = check(invoke, script, words)
+    result = check(invoke, script, args)
     assert message in result.stderr
     assert result.exit_code == 2
 
 
-def test_final_reads_are_marked_in_json_too(invoke: Invoke) -> None:
+def test_final_reads_can_be_marked_in_json(invoke: Invoke) -> None:
     events = [
         ("invoke", "add", 2),
         ("ok", "add", 2),
@@ -266,7 +266,7 @@ def test_final_reads_are_marked_in_json_too(invoke: Invoke) -> None:
         ("bank", "bank --accounts 6 --total 120"),
         ("bank --bug no-conflict-check", "bank"),
         ("long-fork", "long-fork --group-size 4"),
-        ("queue", "total-queue --promise fifo"),
+        ("queue", "total-queue --guarantee fifo"),
         ("queue --bug no-conflict-check", "total-queue --promise fifo"),
         ("txn-set", "set-full --linearizable"),
         ("monotonic --bug no-conflict-check", "monotonic"),
@@ -275,11 +275,11 @@ def test_final_reads_are_marked_in_json_too(invoke: Invoke) -> None:
         ("versioned", "versioned"),
     ],
 )
-def test_an_exported_run_has_the_verdict_of_the_run(
+def test_exported_history_has_the_same_verdict_as_its_run(
     workload: str, model: str, invoke: Invoke
 ) -> None:
-    words = f"run {workload} --on sim --time-limit 1 --seed 1 -o trigger-seconds=0"
-    expected = invoke(*words.split()).exit_code
+    args = f"run {workload} --on sim --time-limit 1 --seed 1 -o trigger-seconds=0"
+    expected = invoke(*args.split()).exit_code
     assert expected == ("--bug" in workload)
     for format_ in ("edn", "jsonl"):
         invoke("export", "store/latest", "--format", format_, "-o", f"h.{format_}")

@@ -1,4 +1,4 @@
-"""``--client-program``: sessions are processes of a user's program, in any language."""
+"""``--client-program``: each session is a process of the user's program, in any language."""
 
 import json
 import shutil
@@ -15,18 +15,18 @@ FILE_CLIENT = f"{sys.executable} -S {Path(__file__).with_name('file_client.py')}
 pytestmark = pytest.mark.processes
 
 
-def run_client_program(invoke, workload, address, client, *words):
-    """Run a test with a client program; returns its JSON result."""
+def run_client_program(invoke, workload, address, client, *args):
+    """Run a test with a client program, and return its JSON result."""
     result = invoke(
         "run", workload, "--endpoints", address, "--client-program", client, "--json",
-        "--concurrency", 3, "--time-limit", 1.5, "--seed", 1, *words,
+        "--concurrency", 3, "--time-limit", 1.5, "--seed", 1, *args,
     )  # fmt: skip
     assert result.exit_code in (0, 1), result.output
     return json.loads(result.stdout)
 
 
 @pytest.mark.parametrize("workload", ["kv", "append"])
-def test_a_program_needs_no_line_of_python(invoke, tmp_path, workload):
+def test_client_program_works_without_a_plugin(invoke, tmp_path, workload):
     row = run_client_program(invoke, workload, tmp_path / "data", FILE_CLIENT)
     assert row["verdict"] == "valid", row["summary"]
     assert row["ops"] > 50
@@ -35,7 +35,7 @@ def test_a_program_needs_no_line_of_python(invoke, tmp_path, workload):
     assert check_result.exit_code == 0, check_result.output
 
 
-def test_updates_that_are_lost_without_a_lock_are_found(invoke, tmp_path):
+def test_lost_updates_of_a_racy_client_are_detected(invoke, tmp_path):
     row = run_client_program(invoke, "append", tmp_path / "data", f"{FILE_CLIENT} --racy")
     assert row["verdict"] == "invalid", row["summary"]
 
@@ -48,8 +48,8 @@ def redis(tmp_path):
     with socket.socket() as free_socket:
         free_socket.bind(("127.0.0.1", 0))
         port = free_socket.getsockname()[1]
-    words = ["--port", str(port), "--bind", "127.0.0.1", "--dir", str(tmp_path), "--save", ""]
-    server = subprocess.Popen(["redis-server", *words], stdout=subprocess.DEVNULL)
+    args = ["--port", str(port), "--bind", "127.0.0.1", "--dir", str(tmp_path), "--save", ""]
+    server = subprocess.Popen(["redis-server", *args], stdout=subprocess.DEVNULL)
     try:
         for _ in range(200):
             with socket.socket() as probe:
@@ -64,7 +64,7 @@ def redis(tmp_path):
 
 @pytest.fixture(scope="module")
 def go_client(tmp_path_factory):
-    """The example client in Go, compiled."""
+    """The path of the compiled Go example client."""
     go = shutil.which("go")
     if go is None:
         pytest.skip("go is not installed: apt install golang")
@@ -74,7 +74,7 @@ def go_client(tmp_path_factory):
     return program
 
 
-def test_the_example_in_go_judges_a_redis(invoke, redis, go_client):
+def test_go_example_tests_an_existing_redis(invoke, redis, go_client):
     row = run_client_program(invoke, "kv", f"127.0.0.1:{redis}", go_client)
     assert row["verdict"] == "valid", row["summary"]
     with socket.create_connection(("127.0.0.1", redis)) as link:
@@ -82,7 +82,7 @@ def test_the_example_in_go_judges_a_redis(invoke, redis, go_client):
         assert link.recv(100) == b":0\r\n"
 
 
-def test_a_program_logs_in_at_what_the_test_starts_and_kills(invoke, go_client):
+def test_client_program_logs_in_to_nodes_that_the_test_starts_and_kills(invoke, go_client):
     pytest.importorskip("redis", reason="pip install 'splitbrain[redis]'")
     if shutil.which("redis-server") is None:
         pytest.skip("redis-server is not installed: apt install redis-server")
@@ -94,13 +94,13 @@ def test_a_program_logs_in_at_what_the_test_starts_and_kills(invoke, go_client):
     assert result.exit_code == 0, result.output
 
 
-def program_that_replies(words):
-    """A program that replies to each line with the same text."""
-    return f"sh -c 'echo to the log >&2; while read line; do echo {words}; done'"
+def program_that_replies(args):
+    """Return a command that replies to every line with the same text."""
+    return f"sh -c 'echo to the log >&2; while read line; do echo {args}; done'"
 
 
 @pytest.mark.parametrize(
-    ("client", "code", "says"),
+    ("client", "code", "message"),
     [
         ("./nowhere", 2, "'./nowhere' is no file"),
         ("'", 2, "No closing quotation"),
@@ -132,13 +132,13 @@ def program_that_replies(words):
         ),
     ],
 )
-def test_a_program_that_cannot_be_a_client_is_shown(invoke, client, code, says):
+def test_broken_client_program_is_reported(invoke, client, code, message):
     result = invoke(
         "run", "register", "--endpoints", "h:1", "--client-program", client, "--time-limit", 1
     )
     assert result.exit_code == code
     first, *log = result.stderr.splitlines()
-    assert says in first
+    assert message in first
     assert "Traceback" not in result.output
     assert [line.strip() for line in log if "driver" in line] == ["no driver"] * (
         "driver" in client
@@ -146,19 +146,22 @@ def test_a_program_that_cannot_be_a_client_is_shown(invoke, client, code, says):
 
 
 @pytest.mark.parametrize(
-    ("words", "says"),
+    ("args", "message"),
     [
         ("register --endpoints redis://me:secret@h:1", "an address holds a password"),
         ("register --endpoints me:secret@h:1", "an address holds a password"),
         ("register --endpoints h:1?password=secret", "an address holds a password"),
-        ("register --endpoints h:1 --system postgres", "leave --system postgres out"),
+        (
+            "register --endpoints h:1 --system postgres",
+            "--system postgres cannot be used with both",
+        ),
         ("register --system client-program", "needs --endpoints ADDRESS and"),
         ("register --on sim", "--client-program needs real nodes"),
         ("bank --endpoints h:1", "'bank' decides by what it reads"),
         ("register --endpoints redis://me@h:1 --nemesis kill", "no hold on the processes"),
     ],
 )
-def test_what_cannot_be_is_refused_before_the_start(invoke, one_line, words, says):
-    line = one_line(invoke("run", *words.split(), "--client-program", "cat"))
-    assert says in line
+def test_invalid_settings_are_rejected_before_the_run_starts(invoke, one_line, args, message):
+    line = one_line(invoke("run", *args.split(), "--client-program", "cat"))
+    assert message in line
     assert "secret" not in line

@@ -1,4 +1,4 @@
-"""If the tool is killed during a run, the history is readable, and ``heal`` ends only its processes."""
+"""If splitbrain is killed during a run, its history is readable and ``heal`` stops only its nodes."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ FAST = (*RUN, "--time-limit", "30", "--nemesis-interval", "0.6")
 
 @pytest.fixture
 def lookalikes() -> Iterator[Callable[[str], list[subprocess.Popen[bytes]]]]:
-    """Processes that look like those of a run, but belong to none."""
+    """Start processes that resemble a run's nodes but do not belong to any run."""
     started: list[subprocess.Popen[bytes]] = []
 
     def start(label: str) -> list[subprocess.Popen[bytes]]:
@@ -66,7 +66,7 @@ def check_unfinished(invoke: Invoke, run: Path) -> None:
     assert "UNKNOWN: unfinished" in result.stdout
 
 
-def test_a_killed_tool_leaves_a_readable_history_and_heal_ends_the_rest(
+def test_killed_run_leaves_a_readable_history_and_heal_stops_its_nodes(
     tool: Any,
     invoke: Invoke,
     wait_for: WaitFor,
@@ -82,7 +82,7 @@ def test_a_killed_tool_leaves_a_readable_history_and_heal_ends_the_rest(
     child.kill()
     child.wait()
     orphans = tool.labelled()
-    assert orphans, "a killed tool cannot end its nodes"
+    assert orphans, "a killed splitbrain cannot have stopped its nodes"
     length = len(read_history(history)[0])
     assert length > 0
     output = heal_all(tool, invoke)
@@ -94,7 +94,7 @@ def test_a_killed_tool_leaves_a_readable_history_and_heal_ends_the_rest(
 
 
 def kill_at_record(tool: Any, invoke: Invoke, hook: str, number: int) -> None:
-    """Kill a run at one of its journal records, then heal and check it."""
+    """Kill a run when it writes a given journal record, then heal and check it."""
     completed = tool.call(*FAST, timeout_s=60, **{hook: str(number)})
     assert completed.returncode == -signal.SIGKILL, completed.stdout + completed.stderr
     run = tool.run_directory()
@@ -102,7 +102,7 @@ def kill_at_record(tool: Any, invoke: Invoke, hook: str, number: int) -> None:
     check_unfinished(invoke, run)
 
 
-def test_killed_at_a_journal_record_all_can_be_undone(tool: Any, invoke: Invoke) -> None:
+def test_run_killed_at_one_journal_record_can_be_healed(tool: Any, invoke: Invoke) -> None:
     kill_at_record(tool, invoke, "SPLITBRAIN_FAIL_AT_JOURNAL", 14)
 
 
@@ -111,15 +111,15 @@ def test_killed_at_a_journal_record_all_can_be_undone(tool: Any, invoke: Invoke)
     "hook", ["SPLITBRAIN_FAIL_AT_JOURNAL", "SPLITBRAIN_FAIL_BEFORE_JOURNAL"]
 )
 @pytest.mark.parametrize("number", range(40))
-def test_killed_at_each_journal_record_all_can_be_undone(
+def test_run_killed_at_any_journal_record_can_be_healed(
     number: int, hook: str, tool: Any, invoke: Invoke
 ) -> None:
     if not number and "BEFORE" in hook:
-        pytest.skip("nothing is before the link")
+        pytest.skip("there is no record before the journal's link")
     kill_at_record(tool, invoke, hook, number)
 
 
-def test_the_next_run_heals_what_a_killed_one_left(tool: Any) -> None:
+def test_next_run_heals_a_killed_run(tool: Any) -> None:
     completed = tool.call(*FAST, SPLITBRAIN_FAIL_AT_JOURNAL="9")
     assert completed.returncode == -signal.SIGKILL
     assert tool.labelled()
@@ -128,13 +128,13 @@ def test_the_next_run_heals_what_a_killed_one_left(tool: Any) -> None:
     assert tool.links() == []
 
 
-def test_runs_at_once_and_heal_do_not_touch_each_other(
+def test_heal_does_not_disturb_concurrent_runs(
     tool: Any, invoke: Invoke, wait_for: WaitFor
 ) -> None:
-    words = (
+    args = (
         "run register --on local --nodes 3 --time-limit 7 --nemesis kill --nemesis-interval 2"
     )
-    children = [tool.start(*words.split(), "--seed", seed, "--rate", "30") for seed in (1, 2)]
+    children = [tool.start(*args.split(), "--seed", seed, "--rate", "30") for seed in (1, 2)]
     wait_for(lambda: len(tool.links()) == 2, "both runs", 60)
     while any(child.poll() is None for child in children):
         result = invoke("heal")

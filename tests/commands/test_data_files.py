@@ -1,4 +1,4 @@
-"""``data_files`` of a system: names and patterns of files that ``truncate`` and ``bit-flip`` damage."""
+"""A system's ``data_files``, which select the files that ``truncate`` and ``bit-flip`` damage."""
 
 from __future__ import annotations
 
@@ -46,12 +46,12 @@ SYSTEMS = {"logs": Logs}
 
 @pytest.fixture
 def truncated(tmp_path, invoke):
-    """Runs the fault ``truncate`` with a pattern; returns its proof, or why it was refused."""
+    """Inject ``truncate`` with a file pattern, and return its proof of effect or the error."""
 
     def run(pattern):
         far = tmp_path / "far"
         far.mkdir()
-        (far / "mine.txt").write_text("of somebody else")
+        (far / "mine.txt").write_text("unrelated data")
         plugin = tmp_path / "logs.py"
         plugin.write_text(
             PLUGIN.replace("PATTERN", repr(pattern)).replace("FAR", repr(str(far)))
@@ -62,7 +62,7 @@ def truncated(tmp_path, invoke):
             "run", "register", "--load", plugin, "--system", "logs", "--nodes", 1,
             "--concurrency", 1, "--time-limit", 2, "--faults", faults,
         )  # fmt: skip
-        assert (far / "mine.txt").read_text() == "of somebody else"
+        assert (far / "mine.txt").read_text() == "unrelated data"
         if result.exit_code in (2, 4):
             return result.output
         history = (tmp_path / "store" / "latest" / "history.jsonl").read_text().splitlines()
@@ -73,15 +73,15 @@ def truncated(tmp_path, invoke):
 
 
 @pytest.mark.processes
-def test_a_pattern_finds_files_below_the_data_directory(truncated):
+def test_pattern_matches_files_in_subdirectories(truncated):
     assert truncated("**/*.log").startswith("1.log of 100 bytes ends at byte")
 
 
 @pytest.mark.processes
-def test_a_pattern_without_a_match_is_told_with_what_there_is(truncated):
-    message = truncated("**/*.txt")  # there is one behind a link
+def test_unmatched_pattern_lists_the_existing_files(truncated):
+    message = truncated("**/*.txt")  # the only match is behind a symlink
     assert message.endswith("matches **/*.txt; it has deep/er/1.log")
 
 
-def test_a_name_that_leaves_the_data_directory_is_refused(truncated):
+def test_pattern_outside_the_data_directory_is_rejected(truncated):
     assert "'../*', which may be outside it" in truncated("../*")

@@ -1,4 +1,4 @@
-"""``splitbrain demo`` exits 0 only if each part has the expected verdict."""
+"""``splitbrain demo`` exits with 0 only if each part has the expected verdict."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ BROKEN = {
     "time_limit_s": 5.0,
     "seed": 2,
 }
-VAIN = {"options": {"read-share": 1.0}}
+VACUOUS = {"options": {"read-share": 1.0}}
 
 
 def demo(store: Path, *parts: Part) -> tuple[int, list[str]]:
@@ -50,11 +50,11 @@ def demo(store: Path, *parts: Part) -> tuple[int, list[str]]:
     ("parts", "code", "verdicts"),
     [
         ((("valid", BROKEN), ("valid", CORRECT)), 1, ["invalid", "valid"]),
-        ((("valid", VAIN), ("valid", CORRECT)), 3, ["unknown", "valid"]),
-        ((("valid", VAIN), ("invalid", CORRECT)), 1, ["unknown", "valid"]),
+        ((("valid", VACUOUS), ("valid", CORRECT)), 3, ["unknown", "valid"]),
+        ((("valid", VACUOUS), ("invalid", CORRECT)), 1, ["unknown", "valid"]),
     ],
 )
-def test_the_exit_code_by_what_was_expected(
+def test_exit_code_depends_on_the_expected_verdicts(
     parts: tuple[tuple[str, dict[str, Any]], ...],
     code: int,
     verdicts: list[str],
@@ -64,7 +64,7 @@ def test_the_exit_code_by_what_was_expected(
     assert outcome == (code, verdicts)
 
 
-def test_the_same_parts_in_simulation_give_what_is_expected(tmp_path: Path) -> None:
+def test_simulated_demo_has_the_expected_verdicts(tmp_path: Path) -> None:
     parts = [
         msgspec.structs.replace(each, spec=msgspec.structs.replace(each.spec, substrate="sim"))
         for each in demo_parts(seconds=20.0, seed=1)
@@ -72,7 +72,7 @@ def test_the_same_parts_in_simulation_give_what_is_expected(tmp_path: Path) -> N
     assert demo(tmp_path, *parts) == (0, ["valid", "invalid"])
 
 
-def test_the_verb_prints_both_reports(
+def test_command_prints_both_reports(
     invoke: Callable[..., Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     from splitbrain.campaigns import demo as module
@@ -88,7 +88,7 @@ def test_the_verb_prints_both_reports(
 
 @pytest.mark.deep
 @pytest.mark.docker
-def test_the_demo_in_containers(tmp_path: Path) -> None:
+def test_demo_runs_in_containers(tmp_path: Path) -> None:
     completed = subprocess.run(
         [sys.executable, "-m", "splitbrain", "demo", "--on", "docker"],
         cwd=tmp_path, capture_output=True, text=True, check=False, timeout=180,

@@ -1,4 +1,4 @@
-"""``splitbrain doctor`` on machines that lack something: one line says so, the others do not change."""
+"""``splitbrain doctor``: its summary, and how its details report a missing dependency."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from splitbrain.contracts.fault import Fault
 from splitbrain.contracts.spec import ScheduledFault, TestSpec
 from splitbrain.errors import SplitbrainError
 from splitbrain.runner.catalog import builtin
-from splitbrain.runner.doctor import diagnose
+from splitbrain.runner.doctor import diagnose, summarize
 from splitbrain.runner.resolve import resolve
 
 COMMAND = (sys.executable, "-m", "splitbrain")
@@ -25,10 +25,10 @@ WITHOUT_PACKAGES = (sys.executable, "-c", f"{FORGET}; from splitbrain.cli import
 
 
 def call(
-    tmp_path: Path, *words: str, tool: Sequence[str] = COMMAND, **environment: str
+    tmp_path: Path, *args: str, tool: Sequence[str] = COMMAND, **environment: str
 ) -> subprocess.CompletedProcess[str]:
     return subprocess.run(
-        [*tool, *words],
+        [*tool, *args],
         cwd=tmp_path,
         env={**os.environ, "XDG_STATE_HOME": str(tmp_path / "state"), **environment},
         capture_output=True,
@@ -39,106 +39,125 @@ def call(
 
 
 def rows(completed: subprocess.CompletedProcess[str]) -> dict[str, tuple[str, str]]:
-    """The answer for each subject: yes or no, and the details."""
+    """Return each feature's status, yes or no, and its note."""
     assert completed.returncode == 0, completed.stderr
     assert completed.stderr == ""
-    answers = {}
+    statuses = {}
     for line in completed.stdout.splitlines():
         subject, _, rest = line.partition("  ")
-        answer, _, details = rest.strip().partition(" ")
-        answers[subject] = (answer, details.strip())
-    return answers
+        status, _, details = rest.strip().partition(" ")
+        statuses[subject] = (status, details.strip())
+    return statuses
 
 
-def one_reason(answers: dict[str, tuple[str, str]], words: str) -> None:
-    """Docker is not possible, which is reported once; the other answers do not change."""
-    answer, details = answers["--on docker"]
-    assert answer == "no"
-    assert words in details
-    assert not [subject for subject in answers if subject.startswith("docker: ")]
-    assert answers["local: partition"] == ("yes", "")
+def assert_docker_unavailable(statuses: dict[str, tuple[str, str]], message: str) -> None:
+    """Check that Docker is reported as unavailable exactly once, without affecting other rows."""
+    status, details = statuses["--on docker"]
+    assert status == "no"
+    assert message in details
+    assert not [subject for subject in statuses if subject.startswith("docker: ")]
+    assert statuses["local: partition"] == ("yes", "")
 
 
-def refused(tmp_path: Path, words: str, **call_options: object) -> None:
+def assert_run_is_rejected(tmp_path: Path, message: str, **call_options: object) -> None:
     arguments = ("run", "register", "--on", "docker", "--time-limit", "1")
     completed = call(tmp_path, *arguments, **call_options)  # type: ignore[arg-type]
     assert completed.returncode == 4
     assert completed.stderr.startswith("splitbrain: ")
-    assert words in completed.stderr.splitlines()[0]
+    assert message in completed.stderr.splitlines()[0]
     assert "Traceback" not in completed.stderr
 
 
-def test_no_engine(tmp_path: Path) -> None:
+def test_summary_fits_on_one_screen(tmp_path: Path) -> None:
+    completed = call(tmp_path, "doctor", tool=WITHOUT_PACKAGES)
+    assert completed.returncode == 0, completed.stderr
+    assert "\n  docker  unavailable: " in completed.stdout
+    assert "postgres" in completed.stdout.partition("not installed  ")[2]
+    features = [feature for feature, _, _ in diagnose(builtin())]
+    worst_case = [
+        (feature, "yes" if feature.endswith("minitikv") else "no", "a long reason " * 30)
+        for feature in features
+    ]
+    for lines in (completed.stdout.splitlines(), summarize(worst_case)):
+        assert len(lines) <= 24
+        assert max(map(len, lines)) <= 80
+
+
+def test_missing_docker_engine_is_reported(tmp_path: Path) -> None:
     nowhere = {"DOCKER_HOST": f"unix://{tmp_path}/nothing.sock"}
-    words = f"no Docker engine answers at unix://{tmp_path}/nothing.sock: start it"
-    one_reason(rows(call(tmp_path, "doctor", **nowhere)), words)
-    refused(tmp_path, words, **nowhere)
+    message = f"no Docker engine answers at unix://{tmp_path}/nothing.sock: start it"
+    assert_docker_unavailable(rows(call(tmp_path, "doctor", "--details", **nowhere)), message)
+    assert_run_is_rejected(tmp_path, message, **nowhere)
 
 
-def test_no_package(tmp_path: Path, invoke: Callable[..., Result]) -> None:
-    words = "the Python package docker is missing: pip install 'splitbrain[docker]'"
-    answers = rows(call(tmp_path, "doctor", tool=WITHOUT_PACKAGES))
-    one_reason(answers, words)
+def test_missing_python_package_is_reported(
+    tmp_path: Path, invoke: Callable[..., Result]
+) -> None:
+    message = "the Python package docker is missing: pip install 'splitbrain[docker]'"
+    statuses = rows(call(tmp_path, "doctor", "--details", tool=WITHOUT_PACKAGES))
+    assert_docker_unavailable(statuses, message)
     missing = "the Python package psycopg is missing: pip install 'splitbrain[postgres]'"
-    assert answers["--system postgres"] == ("no", missing)
-    assert answers["--system minitikv"] == ("yes", "")
-    refused(tmp_path, words, tool=WITHOUT_PACKAGES)
+    assert statuses["--system postgres"] == ("no", missing)
+    assert statuses["--system minitikv"] == ("yes", "")
+    assert_run_is_rejected(tmp_path, message, tool=WITHOUT_PACKAGES)
     assert invoke("heal").stdout == "nothing to heal\n"
 
 
-def test_no_permission(tmp_path: Path) -> None:
+def test_missing_docker_permission_is_reported(tmp_path: Path) -> None:
     socket = Path("/var/run/docker.sock")
     if not socket.exists() or os.environ.get("DOCKER_HOST"):
-        pytest.skip("needs an engine at its usual place")
+        pytest.skip("needs a Docker engine at the default socket")
     nobody = ["setpriv", "--reuid", "65534", "--regid", "65534", "--clear-groups"]
     if os.geteuid() or not shutil.which("setpriv"):
-        pytest.skip("needs root and util-linux's setpriv, to be nobody")
+        pytest.skip("needs root and util-linux's setpriv, to run as the user nobody")
     probe = [*nobody, sys.executable, "-c", "import splitbrain.cli"]
     if subprocess.run(probe, capture_output=True, check=False).returncode:
-        pytest.skip("nobody may not read this Python here")
-    answers = rows(call(Path("/"), "doctor", tool=[*nobody, *COMMAND], HOME=str(tmp_path)))
-    one_reason(
-        answers, f"no permission to use the Docker engine at unix://{socket}: join the group"
+        pytest.skip("the user nobody cannot read this Python installation")
+    statuses = rows(
+        call(Path("/"), "doctor", "--details", tool=[*nobody, *COMMAND], HOME=str(tmp_path))
+    )
+    assert_docker_unavailable(
+        statuses, f"no permission to use the Docker engine at unix://{socket}: join the group"
     )
 
 
 @pytest.mark.docker
-def test_an_engine() -> None:
-    answers = {subject: (answer, why) for subject, answer, why in diagnose(builtin())}
-    if answers["--on docker"][0] == "no":
-        pytest.skip(f"docker: {answers['--on docker'][1]}")
-    assert answers["docker: engine"][0] == "yes"
-    answer, details = answers["docker: image"]
-    assert answer == "yes" or "splitbrain image build" in details
+def test_working_docker_engine_is_reported() -> None:
+    statuses = {subject: (status, reason) for subject, status, reason in diagnose(builtin())}
+    if statuses["--on docker"][0] == "no":
+        pytest.skip(f"docker: {statuses['--on docker'][1]}")
+    assert statuses["docker: engine"][0] == "yes"
+    status, details = statuses["docker: image"]
+    assert status == "yes" or "splitbrain image build" in details
     for fault in Fault:
-        answer, details = answers[f"docker: {fault}"]
-        assert answer == "yes" or len(details) > 10
+        status, details = statuses[f"docker: {fault}"]
+        assert status == "yes" or len(details) > 10
 
 
 SPEC_FIELDS: dict[Fault, dict[str, object]] = {
     Fault.ONE_WAY: {"nemesis": ("partition",), "options": {"shapes": "one-way-in"}},
     Fault.CLIENT_LINKS: {"nemesis": ("client-net",)},
 }
-"""Fields of a spec that need a kind, for kinds that are no names of faults."""
+"""The spec fields that request each fault kind that has no fault of the same name."""
 
 
-@pytest.mark.parametrize("place", ["sim", "local", "docker", "ssh"])
-def test_it_says_what_a_run_would_say(place: str) -> None:
-    """It says yes to each fault that a run accepts, and no with the run's own reason to the others."""
+@pytest.mark.parametrize("substrate", ["sim", "local", "docker", "ssh"])
+def test_doctor_agrees_with_run_on_supported_faults(substrate: str) -> None:
+    """For an unsupported fault, doctor gives the same reason as the run's error message."""
     names = builtin()
-    answers = {subject: (answer, why) for subject, answer, why in diagnose(names)}
-    substrate_answer = answers[f"--on {place}"]
-    if place == "ssh" and substrate_answer[0] == "yes":
-        pytest.skip("a run asks its hosts")
+    statuses = {subject: (status, reason) for subject, status, reason in diagnose(names)}
+    substrate_answer = statuses[f"--on {substrate}"]
+    if substrate == "ssh" and substrate_answer[0] == "yes":
+        pytest.skip("support over ssh depends on the hosts")
     for fault in Fault:
         fields = SPEC_FIELDS.get(fault)
         if fields is None:
             fields = {"schedule": (ScheduledFault(time_ns=0, f=f"start-{fault}"),)}
-        answer, why = answers.get(f"{place}: {fault}", substrate_answer)
-        spec = TestSpec(workload="register", substrate=place, **fields)  # type: ignore[arg-type]
-        if answer == "yes":
+        status, reason = statuses.get(f"{substrate}: {fault}", substrate_answer)
+        spec = TestSpec(workload="register", substrate=substrate, **fields)  # type: ignore[arg-type]
+        if status == "yes":
             resolve(spec, names)
         else:
-            with pytest.raises(SplitbrainError) as refusal:
+            with pytest.raises(SplitbrainError) as caught:
                 resolve(spec, names)
-            assert why in str(refusal.value), fault
+            assert reason in str(caught.value), fault

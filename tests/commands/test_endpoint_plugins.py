@@ -1,4 +1,4 @@
-"""A user's own system that runs already, with each vocabulary."""
+"""Custom systems that connect to an existing cluster, with each vocabulary."""
 
 import json
 
@@ -50,7 +50,7 @@ SYSTEMS = {"shop": Shop}
 
 
 @pytest.mark.parametrize("workload", ["append", "queue"])
-def test_it_is_tested_on_keys_of_its_own(workload, invoke, tmp_path):
+def test_existing_system_is_tested_and_its_keys_are_cleaned_up(workload, invoke, tmp_path):
     (tmp_path / "shop.py").write_text(SHOP)
     options = ["--load", "shop.py", "--endpoints", "shop.example:1", "--time-limit", 1]
     result = invoke("run", workload, "--system", "shop", *options)
@@ -79,7 +79,9 @@ SYSTEMS = {"started": Started}
 
 
 @pytest.mark.processes
-def test_a_transaction_client_needs_only_whole_and_the_run_records_the_server(invoke, tmp_path):
+def test_transaction_client_needs_only_the_whole_method_and_the_server_version_is_recorded(
+    invoke, tmp_path
+):
     (tmp_path / "started.py").write_text(SHOP + STARTED)
     command = "run append --load started.py --system started --nodes 3 --concurrency 2"
     result = invoke(*command.split(), "--time-limit", 1)

@@ -1,7 +1,7 @@
 """``--system tikv --endpoints``: the client for an existing TiKV cluster.
 
-A minitikv of ``splitbrain up`` stands in for a real TiKV: it is found by the addresses of its PD alone,
-and spoken to over TiKV's protocol.
+A minitikv cluster from ``splitbrain up`` replaces a real TiKV. The client discovers it from its PD
+addresses alone, and uses TiKV's protocol.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ processes = pytest.mark.processes
 
 @contextlib.contextmanager
 def serving_cluster(tool: Any, mode: str) -> Iterator[str]:
-    """A context with a new cluster; returns the addresses of its PD."""
+    """Start a cluster, and yield the addresses of its PD."""
     child = tool.start("up", "--json", "--mode", mode)
     try:
         served = json.loads(child.stdout.readline())
@@ -34,11 +34,11 @@ def serving_cluster(tool: Any, mode: str) -> Iterator[str]:
 
 
 def run_valid_test(
-    invoke: Any, workload: str, pd_addresses: str, *words: object
+    invoke: Any, workload: str, pd_addresses: str, *args: object
 ) -> dict[str, Any]:
     result = invoke(
         "run", workload, "--system", "tikv", "--endpoints", pd_addresses, "--json", "--time-limit", 2,
-        "--option", "op-timeout=3", *words,
+        "--option", "op-timeout=3", *args,
     )  # fmt: skip
     row: dict[str, Any] = json.loads(result.stdout)
     assert (result.exit_code, row["verdict"]) == (0, "valid"), row["summary"]
@@ -47,7 +47,7 @@ def run_valid_test(
 
 @processes
 @pytest.mark.timeout(300)
-def test_transactions_are_valid_and_what_needs_a_dump_is_named_as_not_seen(
+def test_transactions_are_valid_and_unchecked_invariants_are_listed(
     tool: Any, invoke: Any
 ) -> None:
     with serving_cluster(tool, "txn") as pd_addresses:
@@ -56,7 +56,7 @@ def test_transactions_are_valid_and_what_needs_a_dump_is_named_as_not_seen(
         invariants = row["checkers"]["invariants"]["stats"]
         assert "I5" in invariants["not_seen"]
         assert invariants["I8"]["looked_at"] > 0
-        # The first run has left no keys.
+        # The first run must not have left any keys behind.
         run_valid_test(invoke, "append", pd_addresses)
 
 
@@ -72,7 +72,7 @@ RUN = ("run", "register", "--system", "tikv", "--time-limit", "2")
 
 
 @pytest.mark.parametrize(
-    ("words", "code", "says"),
+    ("args", "code", "message"),
     [
         (RUN, 2, "--system tikv needs --endpoints HOST:PORT"),
         ((*RUN, "--endpoints", "here"), 2, "--endpoints 'here': write it as HOST:PORT"),
@@ -80,24 +80,32 @@ RUN = ("run", "register", "--system", "tikv", "--time-limit", "2")
         (
             ("run", "register", "--endpoints", "h:1"),
             2,
-            "not with minitikv",
+            "--endpoints is not supported for minitikv (the default system)",
         ),
         ((*RUN, "--endpoints", "h:1", "--nemesis", "kill"), 4, "no hold on the processes"),
         ((*RUN, "--endpoints", "h:1", "--nemesis", "restart"), 4, "no hold on the processes"),
-        ((*RUN, "--endpoints", "h:1", "--topology", "3dc"), 2, "has its place; leave one out"),
-        ((*RUN, "--endpoints", "h:1", "--check", "replicas"), 4, "tikv has no way to tell"),
+        (
+            (*RUN, "--endpoints", "h:1", "--topology", "3dc"),
+            2,
+            "--topology cannot be used with --endpoints",
+        ),
+        (
+            (*RUN, "--endpoints", "h:1", "--check", "replicas"),
+            4,
+            "tikv does not support --check replicas",
+        ),
     ],
 )
-def test_what_cannot_be_is_one_line(
-    words: tuple[str, ...], code: int, says: str, invoke: Any, one_line: Callable[[Any], str]
+def test_invalid_settings_are_reported_in_one_line(
+    args: tuple[str, ...], code: int, message: str, invoke: Any, one_line: Callable[[Any], str]
 ) -> None:
-    result = invoke(*words)
+    result = invoke(*args)
     assert result.exit_code == code
-    assert says in one_line(result)
+    assert message in one_line(result)
 
 
 @processes
-def test_a_cluster_that_does_not_answer_is_told_with_its_addresses(invoke: Any) -> None:
+def test_unreachable_cluster_error_lists_its_addresses(invoke: Any) -> None:
     result = invoke(*RUN, "--endpoints", "127.0.0.1:2,127.0.0.1:3")
     assert result.exit_code == 4
     line = result.stderr.splitlines()[0]
@@ -118,7 +126,7 @@ def with_raw_key() -> StandIn:
 
 
 @pytest.mark.parametrize(
-    ("workload", "stand_in", "says"),
+    ("workload", "stand_in", "message"),
     [
         (
             "register",
@@ -131,27 +139,27 @@ def with_raw_key() -> StandIn:
         ("bank", with_raw_key(), "holds raw keys"),
     ],
 )
-def test_the_other_kind_of_keys_is_refused(
-    workload: str, stand_in: StandIn, says: str, invoke: Any
+def test_cluster_with_the_other_kind_of_keys_is_rejected(
+    workload: str, stand_in: StandIn, message: str, invoke: Any
 ) -> None:
     with stood_in(stand_in) as address:
         old_keys = dict(stand_in.raw), dict(stand_in.committed)
         result = invoke("run", workload, "--system", "tikv", "--endpoints", address)
         assert result.exit_code == 4
-        assert says in result.stderr
+        assert message in result.stderr
         assert "--option mixed-keys=true" in result.stderr
         assert (stand_in.raw, stand_in.committed) == old_keys
 
 
-def test_one_may_insist_and_an_empty_cluster_takes_either(invoke: Any) -> None:
-    for stand_in, words in (
+def test_mixed_keys_option_or_an_empty_cluster_allows_either_kind_of_keys(invoke: Any) -> None:
+    for stand_in, args in (
         (StandIn(safe_point=9), ("--option", "mixed-keys=true")),
         (StandIn(), ()),
     ):
         with stood_in(stand_in) as address:
             result = invoke(
                 "run", "register", "--system", "tikv", "--endpoints", address,
-                "--time-limit", "1", *words,
+                "--time-limit", "1", *args,
             )  # fmt: skip
             assert result.exit_code == 0, result.output
             assert stand_in.raw

@@ -1,4 +1,4 @@
-"""``--system etcd``: members that the run starts, under faults, and an existing cluster."""
+"""``--system etcd``, with members that the run starts and with an existing cluster."""
 
 from __future__ import annotations
 
@@ -16,8 +16,8 @@ needs_etcd = pytest.mark.skipif(ETCD is None, reason=MISSING)
 PASSWORD = "of-this-test-alone"
 
 
-def run(*words):
-    return ("run", *words, "--system", "etcd", "--seed", 1, "--json")
+def run(*args):
+    return ("run", *args, "--system", "etcd", "--seed", 1, "--json")
 
 
 @needs_etcd
@@ -25,7 +25,7 @@ def run(*words):
 def test_transactions_are_strictly_serializable_under_kill_and_pause(tool):
     completed = tool.call(
         *run("append", "--nodes", 3, "--nemesis", "kill,pause", "--nemesis-interval", 1),
-        "--time-limit", 4, "--option", "answered-share=0",
+        "--time-limit", 4, "--option", "min-response-fraction=0",
         ETCD_NAME="of-another", ETCD_DATA_DIR="/nowhere",
     )  # fmt: skip
     result = json.loads(completed.stdout)
@@ -39,12 +39,12 @@ def test_transactions_are_strictly_serializable_under_kill_and_pause(tool):
 @pytest.mark.processes
 @pytest.mark.deep
 @pytest.mark.usefixtures("network_namespaces")
-def test_a_follower_that_was_cut_off_answers_from_what_it_has(tool):
-    words = run(
+def test_partitioned_follower_serves_stale_reads(tool):
+    args = run(
         "register", "--on", "netns", "--nodes", 3, "--nemesis", "partition", "--time-limit", 4,
         "--nemesis-interval", 1.5, "--rate", 0,
     )  # fmt: skip
-    completed = tool.call(*words, "--option", "read-from=eventual")
+    completed = tool.call(*args, "--option", "read-from=eventual")
     result = json.loads(completed.stdout)
     assert (completed.returncode, result["verdict"]) == (1, "invalid"), result["summary"]
 
@@ -52,20 +52,20 @@ def test_a_follower_that_was_cut_off_answers_from_what_it_has(tool):
 @needs_etcd
 @pytest.mark.processes
 @pytest.mark.skipif(shutil.which("etcdctl") is None, reason="apt install etcd-client")
-def test_a_cluster_that_runs_already_is_left_as_it_was(tool, tmp_path):
+def test_existing_cluster_is_left_unchanged(tool, tmp_path):
     cert, key = certificate(tmp_path, "server")
     flags = "--cert-file", str(cert), "--key-file", str(key)
 
     with etcd(tmp_path / "data", *flags, scheme="https") as address:
 
-        def ctl(*words):
+        def ctl(*args):
             argv = [
                 "etcdctl",
                 "--endpoints",
                 f"https://{address}",
                 "--cacert",
                 str(cert),
-                *words,
+                *args,
             ]
             environment = {"ETCDCTL_API": "3"}
             return subprocess.run(argv, env=environment, check=True, capture_output=True).stdout
@@ -74,24 +74,24 @@ def test_a_cluster_that_runs_already_is_left_as_it_was(tool, tmp_path):
         ctl("user", "add", f"root:{PASSWORD}")
         ctl("user", "grant-role", "root", "root")
         ctl("auth", "enable")
-        words = run(
+        args = run(
             "kv", "--endpoints", f"https://root@{address}?cafile={cert}", "--time-limit", 2,
             "--concurrency", 3,
         )  # fmt: skip
-        completed = tool.call(*words, ETCD_PASSWORD=PASSWORD)
+        completed = tool.call(*args, ETCD_PASSWORD=PASSWORD)
         result = json.loads(completed.stdout)
         assert (completed.returncode, result["verdict"]) == (0, "valid"), result["summary"]
         assert ctl("--user", f"root:{PASSWORD}", "get", "", "--from-key") == b"mine\n1\n"
-        refused = tool.call(*words, ETCD_PASSWORD="wrong")
-    assert refused.returncode == 4
-    assert "give the password by ETCD_PASSWORD" in refused.stderr
+        rejected = tool.call(*args, ETCD_PASSWORD="wrong")
+    assert rejected.returncode == 4
+    assert "give the password by ETCD_PASSWORD" in rejected.stderr
     files = [path for path in tool.store.rglob("*") if path.is_file()]
     assert files
     assert not [path for path in files if PASSWORD.encode() in path.read_bytes()]
 
 
 @pytest.mark.parametrize(
-    ("words", "code", "says"),
+    ("args", "code", "message"),
     [
         (("--endpoints", "http://u:hush@127.0.0.1"), 2, "URL holds a password"),
         (("--endpoints", "127.0.0.1:2379"), 2, "write each server as http://USER@HOST:2379"),
@@ -99,23 +99,23 @@ def test_a_cluster_that_runs_already_is_left_as_it_was(tool, tmp_path):
         (("--endpoints", "http://h", "--nemesis", "kill"), 4, "no hold on the"),
         (("--endpoints", "http://127.0.0.1:1"), 4, "127.0.0.1:1 does not serve"),
         (("--option", "read-from=follower"), 2, "etcd has leader and eventual"),
-        (("--option", "lease-s=1"), 2, "a whole number from 2"),
+        (("--option", "lease-s=1"), 2, "an integer from 2"),
     ],
 )
-def test_what_cannot_be_is_one_line(words, code, says, invoke, one_line):
-    result = invoke("run", "register", "--system", "etcd", "--time-limit", 1, *words)
+def test_invalid_settings_are_reported(args, code, message, invoke, one_line):
+    result = invoke("run", "register", "--system", "etcd", "--time-limit", 1, *args)
     assert result.exit_code == code
-    assert says in result.stderr
+    assert message in result.stderr
     assert "hush" not in result.output
 
 
 @needs_etcd
 @pytest.mark.processes
-def test_one_member_alone_serves(invoke):
+def test_single_member_cluster_is_valid(invoke):
     assert invoke(*run("queue", "--nodes", 1, "--time-limit", 1)).exit_code == 0
 
 
-def test_a_missing_etcd_is_told_with_its_package(invoke, one_line, monkeypatch):
+def test_missing_etcd_error_names_its_package(invoke, one_line, monkeypatch):
     monkeypatch.setattr("splitbrain.systems.program.find_program", lambda name: None)
     result = invoke("run", "register", "--system", "etcd", "--nodes", 3)
     assert result.exit_code == 4

@@ -1,4 +1,4 @@
-"""``splitbrain export``: runs and files of each format as EDN and JSON lines."""
+"""``splitbrain export``, which converts runs and history files to EDN and JSON Lines."""
 
 from __future__ import annotations
 
@@ -15,7 +15,9 @@ from splitbrain.history.op import NEMESIS, Op
 Invoke = Callable[..., Result]
 
 
-def test_a_run_goes_to_edn_and_returns(invoke: Invoke, valid_run: Path, tmp_path: Path) -> None:
+def test_run_survives_a_round_trip_through_edn(
+    invoke: Invoke, valid_run: Path, tmp_path: Path
+) -> None:
     original = (valid_run / "history.jsonl").read_bytes()
     edn, converted_back = tmp_path / "history.edn", tmp_path / "again.jsonl"
     result = invoke("export", valid_run, "--format", "edn", "--all", "-o", edn)
@@ -29,7 +31,7 @@ def test_a_run_goes_to_edn_and_returns(invoke: Invoke, valid_run: Path, tmp_path
 
 
 def check_knossos_input(ops: list[Op]) -> None:
-    """Check what Knossos requires of a history, and that it knows the functions."""
+    """Check that a history meets Knossos's requirements and uses only functions that it knows."""
     assert len({op.index for op in ops}) == len(ops)
     running: dict[int, Op] = {}
     for op in ops:
@@ -45,7 +47,7 @@ def check_knossos_input(ops: list[Op]) -> None:
             assert op.type == "ok" or op.value == invocation.value
 
 
-def test_a_run_is_exported_as_knossos_takes_it(
+def test_single_key_export_is_valid_knossos_input(
     invoke: Invoke, invalid_run: Path, tmp_path: Path
 ) -> None:
     full_edn, edn = tmp_path / "whole.edn", tmp_path / "one.edn"
@@ -72,7 +74,7 @@ def test_a_run_is_exported_as_knossos_takes_it(
     assert (result.exit_code, "no operation has it; keys are" in result.stderr) == (2, True)
 
 
-def test_completions_without_values_get_those_they_were_asked_with(
+def test_completions_without_values_inherit_the_invocation_value(
     invoke: Invoke, tmp_path: Path
 ) -> None:
     path, edn = tmp_path / "h.jsonl", tmp_path / "h.edn"
@@ -85,7 +87,7 @@ def test_completions_without_values_get_those_they_were_asked_with(
     assert [op.value for op in read_edn(edn)] == [1, 1, [2, 3], [2, 3]]
 
 
-def test_stdout_is_the_history_alone(invoke: Invoke, tmp_path: Path) -> None:
+def test_stdout_contains_only_the_history(invoke: Invoke, tmp_path: Path) -> None:
     path = tmp_path / "h.edn"
     line = "{:process 0, :type :invoke, :f :write, :value [1 :a]}\n"
     path.write_text(line)
@@ -97,7 +99,7 @@ def test_stdout_is_the_history_alone(invoke: Invoke, tmp_path: Path) -> None:
     assert json.loads(result.stdout)["key"] == 1
 
 
-def test_a_line_cut_short_is_told(invoke: Invoke, tmp_path: Path) -> None:
+def test_truncated_last_line_is_reported(invoke: Invoke, tmp_path: Path) -> None:
     path = tmp_path / "h.jsonl"
     path.write_text('{"process":0,"type":"invoke","f":"read"}\n{"proc')
     result = invoke("export", path, "--format", "edn")
@@ -105,12 +107,14 @@ def test_a_line_cut_short_is_told(invoke: Invoke, tmp_path: Path) -> None:
     assert "h.jsonl:2: the last line has no newline" in result.stderr
 
 
-def test_what_cannot_be_read_or_written(invoke: Invoke, tmp_path: Path) -> None:
+def test_unreadable_input_and_unwritable_output_are_reported(
+    invoke: Invoke, tmp_path: Path
+) -> None:
     path = tmp_path / "h.jsonl"
     path.write_text("")
     bad = tmp_path / "h.edn"
     bad.write_text("{:process 0, :type :ok\n:f :read")
-    for words, code, message in (
+    for args, code, message in (
         ([bad, "--format", "jsonl"], 2, "h.edn:1: { is not closed"),
         (["none", "--format", "edn"], 2, "no such file"),
         ([tmp_path, "--format", "edn"], 2, "not a run directory"),
@@ -119,5 +123,5 @@ def test_what_cannot_be_read_or_written(invoke: Invoke, tmp_path: Path) -> None:
         ([path, "--format", "edn", "-o", tmp_path / "no" / "x"], 4, "cannot write"),
         ([path, "--format", "edn", "--from", "yaml"], 2, "unknown format 'yaml'"),
     ):
-        result = invoke("export", *words)
+        result = invoke("export", *args)
         assert (result.exit_code, message in result.stderr) == (code, True), result.output

@@ -1,4 +1,4 @@
-"""Errors of the machine: a full disk, no permission, no free port, a node that does not start."""
+"""Host errors: a full disk, denied permission, no free port, or a node that does not start."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ TOOL = f"{sys.executable} -m splitbrain"
 
 
 def in_namespace(kind: str, script: str, cwd: Path) -> subprocess.CompletedProcess[str]:
-    """Run a shell script in a new mount (``-m``) or network (``-n``) namespace; skip if not allowed."""
+    """Run a script in a new mount (``-m``) or network (``-n``) namespace, or skip the test."""
     probe = subprocess.run(
         ["unshare", kind, "true"], capture_output=True, text=True, check=False
     ) if shutil.which("unshare") else None  # fmt: skip
     if probe is None or probe.returncode:
-        pytest.skip("needs root and util-linux's unshare, to have a small disk or few ports")
+        pytest.skip("needs root and util-linux's unshare, to limit disk space or ports")
     return subprocess.run(
         ["unshare", kind, "sh", "-ec", script],
         cwd=cwd,
@@ -34,7 +34,7 @@ def in_namespace(kind: str, script: str, cwd: Path) -> subprocess.CompletedProce
 
 
 def error_lines(completed: subprocess.CompletedProcess[str]) -> list[str]:
-    """The error message on stderr, without the progress lines before it."""
+    """Return the error message on stderr, without the progress lines before it."""
     assert "Traceback" not in completed.stderr, completed.stderr
     lines = [line for line in completed.stderr.splitlines() if " op/s " not in line]
     assert lines[0].startswith("splitbrain: "), completed.stderr
@@ -44,26 +44,26 @@ def error_lines(completed: subprocess.CompletedProcess[str]) -> list[str]:
 SMALL_DISK = "mkdir disk; mount -t tmpfs -o size={size} tmpfs disk; "
 
 
-def test_a_disk_that_fills_up_ends_the_run_and_leaves_a_readable_history(
+def test_full_disk_ends_the_run_and_leaves_a_readable_history(
     tmp_path: Path,
 ) -> None:
     completed = in_namespace(
         "-m",
         SMALL_DISK.format(size="100k")
-        + f"{TOOL} run register --on sim --seed 1 --store disk || echo ended $?; "
+        + f"{TOOL} run register --on sim --seed 1 --results-dir disk || echo ended $?; "
         + f"{TOOL} check disk/latest 2>notes || echo checked $?",
         tmp_path,
     )
     first, second = error_lines(completed)
     assert "history.jsonl: cannot write: No space left on device; choose another place" in first
-    assert "the history so far is kept in disk/register/" in second
+    assert "the partial history was saved in disk/register/" in second
     assert "ended 4" in completed.stdout
     assert "UNKNOWN: " in completed.stdout
     assert "checked 3" in completed.stdout
-    assert "the verdict was not kept" in (tmp_path / "notes").read_text()
+    assert "the verdict was not saved" in (tmp_path / "notes").read_text()
 
 
-def test_no_permission_on_the_store_is_one_line(tmp_path: Path) -> None:
+def test_unwritable_results_directory_is_reported_in_one_line(tmp_path: Path) -> None:
     closed = tmp_path / "closed"
     closed.mkdir(mode=0o555)
     # Permissions do not restrict root, unless it has dropped its capabilities.
@@ -76,10 +76,12 @@ def test_no_permission_on_the_store_is_one_line(tmp_path: Path) -> None:
             [*drop_capabilities, "true"], capture_output=True, check=False
         ).returncode
     ):
-        pytest.skip("as root it needs util-linux's setpriv; run as another user, or install it")
+        pytest.skip(
+            "root needs util-linux's setpriv for this test; install it or run as another user"
+        )
     completed = subprocess.run(
         [*drop_capabilities, *TOOL.split(), "run", "register", "--on", "sim",
-         "--store", str(closed / "s")],
+         "--results-dir", str(closed / "s")],
         cwd=tmp_path, capture_output=True, text=True, check=False, timeout=60,
     )  # fmt: skip
     (line,) = error_lines(completed)
@@ -87,7 +89,7 @@ def test_no_permission_on_the_store_is_one_line(tmp_path: Path) -> None:
     assert completed.returncode == 4
 
 
-def test_a_journal_that_cannot_be_linked_is_one_line(
+def test_unwritable_journal_is_reported_in_one_line(
     invoke: Callable[..., Any], one_line: Callable[..., str], tmp_path: Path
 ) -> None:
     (tmp_path / "state").write_text("a file where a directory must be")
@@ -99,7 +101,7 @@ def test_a_journal_that_cannot_be_linked_is_one_line(
 
 @pytest.mark.processes
 @pytest.mark.parametrize(("last", "message"), [(50001, "no free port on"), (50006, "in use")])
-def test_a_machine_without_free_ports_is_told(last: int, message: str, tmp_path: Path) -> None:
+def test_lack_of_free_ports_is_reported(last: int, message: str, tmp_path: Path) -> None:
     completed = in_namespace(
         "-n",
         "ip link set lo up; "
@@ -132,17 +134,17 @@ SYSTEMS = {"dying": Dying}
 
 
 @pytest.mark.processes
-def test_a_node_that_does_not_come_up_is_told_with_the_end_of_its_log(
+def test_node_startup_failure_shows_the_end_of_its_log(
     invoke: Callable[..., Any], tmp_path: Path
 ) -> None:
     (tmp_path / "dying.py").write_text(DYING)
-    words = ("--system", "dying", "--load", "dying.py", "--nodes", "1", "--time-limit", "1")
-    result = invoke("run", "register", "--on", "local", *words)
+    args = ("--system", "dying", "--load", "dying.py", "--nodes", "1", "--time-limit", "1")
+    result = invoke("run", "register", "--on", "local", *args)
     assert result.exit_code == 4
     lines = [line for line in result.stderr.splitlines() if " op/s " not in line]
     assert lines[0].startswith("splitbrain: node n1: ")
     assert "no shop to open" in result.stderr
-    assert "the history so far is kept in store/register/" in lines[-1]
+    assert "the partial history was saved in store/register/" in lines[-1]
     assert "Traceback" not in result.stderr
     assert not list((tmp_path / "state").glob("splitbrain/runs/*.json")), (
         "nothing is left to heal"

@@ -23,7 +23,7 @@ def no_engine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.fixture
 def built() -> str:
-    """The id of the image that all tests share."""
+    """The ID of the image that all tests share."""
     try:
         client = connect()
     except HostError as error:
@@ -39,7 +39,7 @@ def built() -> str:
 
 
 @pytest.mark.usefixtures("no_engine")
-def test_no_engine_is_one_line_and_exit_4(invoke: Invoke) -> None:
+def test_missing_engine_is_reported_in_one_line_with_exit_4(invoke: Invoke) -> None:
     result = invoke("image", "build")
     assert result.exit_code == 4
     assert result.stdout == ""
@@ -52,9 +52,9 @@ def test_no_engine_is_one_line_and_exit_4(invoke: Invoke) -> None:
     )
 
 
-def test_a_word_that_it_does_not_know_is_exit_2(invoke: Invoke) -> None:
-    for words in (("image", "bild"), ("image", "build", "--bas", "x")):
-        result = invoke(*words)
+def test_unknown_subcommand_or_flag_exits_with_2(invoke: Invoke) -> None:
+    for args in (("image", "bild"), ("image", "build", "--bas", "x")):
+        result = invoke(*args)
         assert result.exit_code == 2
         assert len(result.stderr.splitlines()) == 1
 

@@ -1,4 +1,4 @@
-"""``splitbrain mark``: marks of a running test, and invalid ones."""
+"""``splitbrain mark``: marking faults in a running test, and rejecting invalid marks."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def run_directory(path: Path, substrate: str = "local") -> Path:
 
 @pytest.fixture
 def run(tmp_path: Path) -> Iterator[Path]:
-    """The directory of a run that records marks as they come."""
+    """The directory of a fake run that records new marks in its history."""
     path = run_directory(tmp_path / "run")
     is_over = threading.Event()
 
@@ -44,15 +44,15 @@ def run(tmp_path: Path) -> Iterator[Path]:
     thread.join()
 
 
-def test_a_mark_stands_in_the_history_before_the_fault_begins(run: Path) -> None:
-    for _ in range(2):  # the second is no echo of the first
+def test_mark_is_in_the_history_when_begin_returns(run: Path) -> None:
+    for _ in range(2):  # the second mark must wait for its own history entry
         mark.begin(run, "failover")
         assert [*mark.marks_of(run).values()] == ["failover"]
         mark.end(run, "failover")
     assert (run / "history.jsonl").read_text().count("start-failover") == 2
 
 
-def test_a_command_is_marked_as_long_as_it_runs(run: Path) -> None:
+def test_fault_is_marked_while_its_command_runs(run: Path) -> None:
     code = mark.during(run, "failover", ["sh", "-c", f"ls {run}/marks > {run}/seen; exit 7"])
     assert code == 7
     assert (run / "seen").read_text().startswith("failover.")
@@ -62,25 +62,25 @@ def test_a_command_is_marked_as_long_as_it_runs(run: Path) -> None:
     assert not mark.marks_of(run)
 
 
-def test_what_cannot_be_marked_is_refused(
+def test_invalid_marks_are_rejected(
     run: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    with pytest.raises(RequestError, match="is no name of a fault"):
+    with pytest.raises(RequestError, match="invalid fault name"):
         mark.begin(run, "../spec.json")
-    with pytest.raises(RequestError, match="no failover is marked"):
+    with pytest.raises(RequestError, match="cannot end the fault failover"):
         mark.end(run, "failover")
     mark.begin(run, "failover")
-    with pytest.raises(RequestError, match="marked already"):
+    with pytest.raises(RequestError, match="already marked"):
         mark.begin(run, "failover")
     with pytest.raises(RequestError, match="not a run directory"):
         mark.begin(tmp_path, "failover")
-    with pytest.raises(RequestError, match="is simulated"):
+    with pytest.raises(RequestError, match="in the simulated run"):
         mark.begin(run_directory(tmp_path / "simulated", "sim"), "failover")
     monkeypatch.setattr(mark, "_RECORDED_WITHIN_S", 0.1)
     killed_run = run_directory(tmp_path / "killed")
-    with pytest.raises(HostError, match="does not record the mark"):
+    with pytest.raises(HostError, match="did not record the mark"):
         mark.begin(killed_run, "failover")
     assert not mark.marks_of(killed_run)
     (killed_run / "result.json").write_text("{}")
-    with pytest.raises(RequestError, match="is over"):
+    with pytest.raises(RequestError, match="has finished"):
         mark.begin(killed_run, "failover")

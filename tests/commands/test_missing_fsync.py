@@ -1,4 +1,4 @@
-"""Whole runs under ``--nemesis power``: a store that omits its syncs is invalid."""
+"""End-to-end runs with ``--nemesis power``, which show that a store without fsync is invalid."""
 
 from __future__ import annotations
 
@@ -100,7 +100,7 @@ SYSTEMS = {"one-file": OneFile}
 
 @pytest.fixture
 def run(tmp_path, invoke):
-    """Runs the store that saves its state in that style, with one power loss."""
+    """Test the store with one power loss. ``style`` selects how the store saves its state."""
 
     def run(style, seed):
         (tmp_path / "one_file.py").write_text(

@@ -1,4 +1,4 @@
-"""``--system mysql``: a MariaDB that the run starts, under faults, and an existing one."""
+"""``--system mysql``, with a MariaDB server that the run starts and with an existing one."""
 
 from __future__ import annotations
 
@@ -84,7 +84,7 @@ class Running:
         return connection
 
     def wait(self, status: str = "uptime", value: str = "") -> None:
-        """Wait until the server answers, and a status variable has that value."""
+        """Wait until the server responds and the status variable has the given value."""
         for _ in range(900):
             with contextlib.suppress(pymysql.OperationalError):
                 ((_, current),) = self.ask(f"SHOW GLOBAL STATUS LIKE '{status}'")
@@ -112,7 +112,7 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Running]:
 @pytest.fixture
 def members(tmp_path: Path) -> Iterator[list[Running]]:
     """Two members of a Galera cluster."""
-    # Each has its own address: a free port may be taken before the member listens there.
+    # Each member gets its own address, because a free port could be taken before it is bound.
     network = f"127.{os.getpid() % 250 + 1}.{time.time_ns() % 250 + 1}"
     nodes: Any = [
         SimpleNamespace(
@@ -138,9 +138,9 @@ def members(tmp_path: Path) -> Iterator[list[Running]]:
             member.child.wait()
 
 
-def result_of(tool: Any, workload: str, *words: object, **environment: Any) -> dict[str, Any]:
+def result_of(tool: Any, workload: str, *args: object, **environment: Any) -> dict[str, Any]:
     completed = tool.call(
-        "run", workload, "--system", "mariadb", "--seed", 1, "--rate", 0, "--json", *words,
+        "run", workload, "--system", "mariadb", "--seed", 1, "--rate", 0, "--json", *args,
         **environment,
     )  # fmt: skip
     result: dict[str, Any] = json.loads(completed.stdout)
@@ -148,12 +148,12 @@ def result_of(tool: Any, workload: str, *words: object, **environment: Any) -> d
 
 
 @pytest.mark.processes
-def test_a_server_of_our_own_is_valid_under_kill_and_pause(tool: Any) -> None:
-    # Only root may enter the directory in which the server has its data.
+def test_managed_server_is_valid_under_kill_and_pause(tool: Any) -> None:
+    # Make the parent of the server's data directory accessible only to root.
     tool.directory.chmod(0o700)
     result = result_of(
         tool, "cas-register", "--nodes", 1, "--nemesis", "kill,pause", "--nemesis-interval", 0.7,
-        "--option", "answered-share=0",
+        "--option", "min-response-fraction=0",
         "--time-limit", 3, "--option", "log-bin=on",
     )  # fmt: skip
     assert result["verdict"] == "valid", result["summary"]
@@ -167,7 +167,7 @@ REPEATABLE = ("--time-limit", 2, "--option", "isolation=repeatable-read")
 
 @pytest.mark.processes
 @pytest.mark.deep
-def test_repeatable_read_is_valid_where_it_is_snapshot_isolation(tool: Any) -> None:
+def test_repeatable_read_is_valid_with_snapshot_isolation_enabled(tool: Any) -> None:
     result = result_of(
         tool, "mini", "--nodes", 1, *REPEATABLE, "--option", "innodb-snapshot-isolation=on"
     )
@@ -177,7 +177,7 @@ def test_repeatable_read_is_valid_where_it_is_snapshot_isolation(tool: Any) -> N
 
 @pytest.mark.processes
 @pytest.mark.deep
-def test_replicas_lag_behind_and_their_snapshots_still_fit_together(tool: Any) -> None:
+def test_lagging_replicas_are_stale_but_serializable(tool: Any) -> None:
     result = result_of(
         tool, "append", "--nodes", 2, "--time-limit", 2, "--option", "read-from=eventual",
         "--option", "innodb-snapshot-isolation=on", "--level", "strong-serializable",
@@ -190,7 +190,7 @@ def test_replicas_lag_behind_and_their_snapshots_still_fit_together(tool: Any) -
 @pytest.mark.processes
 @pytest.mark.deep
 @pytest.mark.timeout(600)
-def test_members_of_galera_show_commits_late_unless_reads_wait(tool: Any) -> None:
+def test_galera_reads_are_stale_without_wsrep_sync_wait(tool: Any) -> None:
     galera = "--nodes", 3, "--option", "replication=galera", "--option", "ready-seconds=200"
     result = result_of(tool, "register", *galera, "--time-limit", 5, timeout_s=250)
     assert result["verdict"] == "invalid", result["summary"]
@@ -205,7 +205,7 @@ def test_members_of_galera_show_commits_late_unless_reads_wait(tool: Any) -> Non
 
 @pytest.mark.processes
 @pytest.mark.parametrize("database", ["", pytest.param("/theirs", marks=pytest.mark.deep)])
-def test_as_it_comes_it_loses_updates_and_a_server_that_runs_already_is_left_as_it_was(
+def test_default_settings_lose_updates_and_an_existing_server_is_left_unchanged(
     server: Running, database: str, tool: Any
 ) -> None:
     def tables() -> Any:
@@ -230,7 +230,7 @@ def test_as_it_comes_it_loses_updates_and_a_server_that_runs_already_is_left_as_
 
 
 @pytest.mark.processes
-def test_errors_of_a_real_server_say_whether_it_was_done(server: Running) -> None:
+def test_server_errors_are_classified_as_definite_or_undetermined(server: Running) -> None:
     async def main() -> None:
         first, second, third = [await server.open(2) for _ in range(3)]
         table = Table(session.DIALECT, "errors")
@@ -238,10 +238,10 @@ def test_errors_of_a_real_server_say_whether_it_was_done(server: Running) -> Non
             await first.ask(statement)
         kv = KvSession(first, table)
         await kv.put("a ", 1)
-        assert await kv.get("a") is None, "blanks count"
+        assert await kv.get("a") is None, "trailing spaces are significant"
         assert await outcome_of(kv.cas("a ", None, 2)) == "Definite cas-mismatch"
         assert await outcome_of(kv.cas("a ", 1, 1)) == "done", (
-            "what is changed to itself is found"
+            "a row that is set to its current value still matches"
         )
         assert await outcome_of(first.ask(table.add, "a ", "2")) == "Definite already-exists"
         assert await outcome_of(first.ask("SELECT nonsense")) == "Definite refused"
@@ -296,7 +296,7 @@ async def outcome_of(operation: Awaitable[Any]) -> str:
 
 @pytest.mark.processes
 @pytest.mark.deep
-def test_a_deadlock_in_galera_is_a_refusal_only_while_no_member_comes_or_goes(
+def test_galera_deadlock_is_definite_only_while_membership_is_stable(
     members: list[Running],
 ) -> None:
     async def main() -> None:
@@ -332,7 +332,7 @@ def test_a_deadlock_in_galera_is_a_refusal_only_while_no_member_comes_or_goes(
 
 
 class Own(SqlSystem):
-    """The same server, described by a user with nothing but its driver."""
+    """The same server, as a user would define it with only its driver."""
 
     name = "own"
     dialect = session.DIALECT
@@ -349,9 +349,7 @@ class Own(SqlSystem):
 
 @pytest.mark.processes
 @pytest.mark.parametrize("own", [False, True])
-def test_after_a_deadlock_nothing_is_written_by_what_was_a_transaction(
-    server: Running, own: bool
-) -> None:
+def test_deadlocked_transaction_writes_nothing_afterwards(server: Running, own: bool) -> None:
     def connect() -> Awaitable[Connection]:
         return OwnConnection.open(Own(), str(server.port), 5) if own else server.open()
 
@@ -395,12 +393,12 @@ def test_after_a_deadlock_nothing_is_written_by_what_was_a_transaction(
     asyncio.run(main())
 
 
-def run(*words: str) -> tuple[str, ...]:
-    return ("run", "register", "--system", "mysql", "--time-limit", "3", *words)
+def run(*args: str) -> tuple[str, ...]:
+    return ("run", "register", "--system", "mysql", "--time-limit", "3", *args)
 
 
 @pytest.mark.processes
-def test_a_refused_login_is_one_line(
+def test_rejected_login_is_reported_in_one_line(
     server: Running, invoke: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("MYSQL_PWD", "wrong")
@@ -412,7 +410,7 @@ def test_a_refused_login_is_one_line(
     assert "wrong" not in line
 
 
-def test_a_missing_server_is_told_with_its_address(invoke: Any) -> None:
+def test_unreachable_server_error_names_its_address(invoke: Any) -> None:
     result = invoke(*run("--endpoints", "mysql://u@127.0.0.1:1/db"))
     assert result.exit_code == 4
     line = result.stderr.splitlines()[0]
@@ -421,21 +419,21 @@ def test_a_missing_server_is_told_with_its_address(invoke: Any) -> None:
 
 
 @pytest.mark.processes
-def test_a_database_that_cannot_be_made_is_told_with_its_log(
+def test_database_initialization_failure_shows_its_log(
     invoke: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with tempfile.TemporaryDirectory() as directory:
         broken = Path(directory) / "mariadb-install-db"
         broken.write_text("#!/bin/sh\necho no room for tables\nexit 1\n")
         for path in (broken, broken.parent):
-            path.chmod(0o755)  # it is not run by root
+            path.chmod(0o755)  # the script does not run as root
         monkeypatch.setenv("PATH", directory, prepend=os.pathsep)
         result = invoke(*run("--nodes", "1"))
     assert result.exit_code == 4
     assert "no room for tables" in result.stderr
 
 
-def test_a_server_that_lacks_a_setting_is_refused_with_its_version(
+def test_unsupported_setting_error_names_the_server_version(
     invoke: Any, one_line: Callable[[Any], str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     old = "#!/bin/sh\necho 'mariadbd  Ver 10.5.29-MariaDB'\n[ $# = 1 ]\n"
@@ -447,7 +445,7 @@ def test_a_server_that_lacks_a_setting_is_refused_with_its_version(
     assert "mariadbd Ver 10.5.29-MariaDB does not know it" in one_line(result)
 
 
-def test_what_is_missing_is_told_with_its_package(
+def test_missing_driver_error_names_its_extra(
     invoke: Any, one_line: Callable[[Any], str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setitem(sys.modules, "pymysql", None)
@@ -457,7 +455,7 @@ def test_what_is_missing_is_told_with_its_package(
 
 
 @pytest.mark.parametrize(
-    ("words", "code", "says"),
+    ("args", "code", "message"),
     [
         (("--endpoints", "mysql://u:hush@127.0.0.1/db"), 2, "URL holds a password"),
         (("--endpoints", "mysql://h/db?password=hush"), 2, "URL holds a password"),
@@ -468,17 +466,21 @@ def test_what_is_missing_is_told_with_its_package(
         (("--endpoints", "mysql://u@h/db", "--nemesis", "kill"), 4, "no hold on the"),
         (("--nodes", "1", "--on", "sim"), 4, "choose --on local"),
         (("--nodes", "1", "--nemesis", "clock"), 4, "control socket"),
-        (("--nodes", "1", "--option", "isolation=snapshot"), 2, "mysql has serializable, "),
+        (
+            ("--nodes", "1", "--option", "isolation=snapshot"),
+            2,
+            "mysql supports serializable, ",
+        ),
         (("--option", "replication=synchronous"), 2, "mysql has asynchronous, "),
         (("--option", "read-from=follower"), 2, "mysql has leader"),
         (("--option", "replication=galera", "--nemesis", "partition"), 4, "use --on netns"),
     ],
 )
-def test_what_cannot_be_is_one_line(
-    words: tuple[str, ...], code: int, says: str, invoke: Any, one_line: Callable[[Any], str]
+def test_invalid_settings_are_reported_in_one_line(
+    args: tuple[str, ...], code: int, message: str, invoke: Any, one_line: Callable[[Any], str]
 ) -> None:
-    result = invoke(*run(*words))
+    result = invoke(*run(*args))
     assert result.exit_code == code
     line = one_line(result)
-    assert says in line
+    assert message in line
     assert "hush" not in line

@@ -1,4 +1,4 @@
-"""``--system nats``: queues of JetStream in files or in memory, when all nodes are killed."""
+"""``--system nats``: JetStream queues in files or in memory, when all nodes are killed."""
 
 from __future__ import annotations
 
@@ -27,11 +27,11 @@ needs_nats = pytest.mark.skipif(
         pytest.param("memory", 3, "invalid", marks=pytest.mark.deep),
     ],
 )
-def test_only_messages_in_memory_are_lost(tool, storage, nodes, verdict):
+def test_only_in_memory_storage_loses_messages(tool, storage, nodes, verdict):
     completed = tool.call(
         "run", "queue", "--system", "nats", "--nodes", nodes, "--nemesis", "kill", "--json",
         "--nemesis-interval", 2, "--time-limit", 5, "--seed", 1, "--option", "targets=all",
-        "--option", f"storage={storage}", "--option", "answered-share=0", timeout_s=150,
+        "--option", f"storage={storage}", "--option", "min-response-fraction=0", timeout_s=150,
     )  # fmt: skip
     result = json.loads(completed.stdout)
     assert result["verdict"] == verdict, result["summary"]
@@ -39,7 +39,7 @@ def test_only_messages_in_memory_are_lost(tool, storage, nodes, verdict):
     assert tool.labelled() == []
 
 
-def test_a_server_that_is_too_old_to_sync_each_message_is_refused(monkeypatch):
+def test_server_too_old_for_sync_always_is_rejected(monkeypatch):
     monkeypatch.setattr(nats, "find_program", lambda name: name)
     monkeypatch.setattr("splitbrain.systems.program.find_program", lambda name: name)
     spec = TestSpec(workload="queue", substrate="local", options={"sync-interval": "always"})

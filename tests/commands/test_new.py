@@ -1,4 +1,4 @@
-"""``splitbrain new system``: the files that it writes pass linters, and their tests run unchanged."""
+"""``splitbrain new system``: the generated files pass linters, and their tests pass unchanged."""
 
 import re
 import subprocess
@@ -24,9 +24,9 @@ TOOLS = {
 }
 
 
-def run_module(directory, *words):
+def run_module(directory, *args):
     completed = subprocess.run(
-        [sys.executable, "-m", *words],
+        [sys.executable, "-m", *args],
         cwd=directory,
         capture_output=True,
         text=True,
@@ -38,16 +38,16 @@ def run_module(directory, *words):
 
 @pytest.mark.processes
 @pytest.mark.parametrize("variants", [QUICK, pytest.param(OTHERS, marks=pytest.mark.deep)])
-def test_each_kind_runs_as_it_is_written(invoke, tmp_path, variants):
+def test_generated_files_work_unchanged(invoke, tmp_path, variants):
     for name, flags in variants.items():
         result = invoke("new", "system", name.replace("_", "-"), *flags)
         assert result.exit_code == 0, result.output
         assert (tmp_path / f"{name}.py").read_text().count("REPLACE") > 2
         assert f"pytest test_{name}.py" in result.output
-        first = result.output.partition("splitbrain:\n\n")[2]
+        first = result.output.partition("server:\n\n")[2]
         assert textwrap.indent(first, "    ") in (tmp_path / f"{name}.py").read_text()
-    for tool, words in TOOLS.items():
-        run_module(tmp_path, tool.split()[0], *words)
+    for tool, args in TOOLS.items():
+        run_module(tmp_path, tool.split()[0], *args)
     for test in tmp_path.glob("test_*.py"):
         short = re.sub(r"time_limit=\d+", "time_limit=3", test.read_text())
         test.write_text(short.replace("nemesis_interval=2", "nemesis_interval=1"))
@@ -58,22 +58,22 @@ def test_each_kind_runs_as_it_is_written(invoke, tmp_path, variants):
 
 
 @pytest.mark.parametrize(
-    ("name", "says"),
+    ("name", "message"),
     [
-        ("my store", "letters, digits and _ are needed"),
-        ("1store", "letters, digits and _ are needed"),
-        ("class", "letters, digits and _ are needed"),
-        ("../store", "letters, digits and _ are needed"),
-        ("postgres", "splitbrain has a system postgres"),
-        ("json", "json.py would hide the Python module json"),
-        ("mine", "mine.py is there already"),
+        ("my store", "expected a Python module name"),
+        ("1store", "expected a Python module name"),
+        ("class", "expected a Python module name"),
+        ("../store", "expected a Python module name"),
+        ("postgres", "is taken by the system postgres"),
+        ("json", "json.py would shadow the Python module json"),
+        ("mine", "mine.py already exists"),
     ],
 )
-def test_a_name_that_cannot_be_is_refused(invoke, one_line, tmp_path, name, says):
+def test_unusable_name_is_rejected(invoke, one_line, tmp_path, name, message):
     mine = tmp_path / "mine.py"
     mine.write_text("x = 1\n")
     result = invoke("new", "system", name)
     assert result.exit_code == 2
-    assert says in one_line(result)
+    assert message in one_line(result)
     assert [path for path in tmp_path.iterdir() if path.suffix == ".py"] == [mine]
     assert mine.read_text() == "x = 1\n"

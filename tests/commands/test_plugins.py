@@ -1,6 +1,6 @@
-"""Plug-ins that return invalid values: exit 4, and one message with all problems and the plug-in.
+"""Plugins that return invalid values cause exit code 4 and one message that lists every problem.
 
-The history so far stays on disk and can be checked.
+The partial history stays on disk and can be checked.
 """
 
 from __future__ import annotations
@@ -123,7 +123,7 @@ NEMESES = {"rotten": splitbrain.fault("rot", nothing, nothing, Rotten)}
         ),
     ],
 )  # fmt: skip
-def test_nonsense_is_told_at_once_with_its_file_and_the_history_is_kept(
+def test_contract_violation_names_the_plugin_and_keeps_the_history(
     text: str, messages: tuple[str, ...], recorded: int, invoke: Invoke, tmp_path: Path
 ) -> None:
     text = BASE + text
@@ -131,13 +131,13 @@ def test_nonsense_is_told_at_once_with_its_file_and_the_history_is_kept(
     workload_arguments = (
         ["mine"] if "WORKLOADS" in text else ["register", "--nemesis", "rotten"]
     )
-    words = ["--load", "mine.py", "--time-limit", "3", "--nemesis-interval", "1", "--seed", "1"]
-    result = invoke("run", *workload_arguments, "--on", "sim", *words)
+    args = ["--load", "mine.py", "--time-limit", "3", "--nemesis-interval", "1", "--seed", "1"]
+    result = invoke("run", *workload_arguments, "--on", "sim", *args)
     assert result.exit_code == 4, result.output
     message, history_note = result.stderr.splitlines()
     for part in ("splitbrain: ", *messages, f"mine.py:{line_of_rotten(text)})"):
         assert part in message, message
-    directory = tmp_path / history_note.removeprefix("    the history so far is kept in ")
+    directory = tmp_path / history_note.removeprefix("    the partial history was saved in ")
     history = read_run(directory).history
     assert sum(op.type == "ok" for op in history) >= recorded
     assert history[-1].f == "phase"
@@ -149,7 +149,7 @@ def test_nonsense_is_told_at_once_with_its_file_and_the_history_is_kept(
 
 
 def line_of_rotten(text: str) -> int:
-    """The line at which the definition of Rotten begins."""
+    """Return the line on which the definition of Rotten begins."""
     lines = text.splitlines()
     return next(
         n for n, line in enumerate(lines, 1) if re.search(r"(class|def) Rotten\b", line)
@@ -164,7 +164,7 @@ NEMESES = {'rot': splitbrain.fault('rot', hurt, other, other)}
 
 
 @pytest.mark.parametrize(
-    ("text", "words", "code", "message"),
+    ("text", "args", "code", "message"),
     [
         ("x = 1\ny = nme", "mine", 2, "mine.py:2: NameError: name 'nme' is not defined"),
         (
@@ -181,13 +181,13 @@ NEMESES = {'rot': splitbrain.fault('rot', hurt, other, other)}
         ),
     ],
 )
-def test_a_misspelt_name_is_told_by_the_line_of_a_file_named_by_its_relative_path(
-    text: str, words: str, code: int, message: str, invoke: Invoke, tmp_path: Path
+def test_typo_in_a_plugin_with_a_relative_path_is_reported_with_its_line(
+    text: str, args: str, code: int, message: str, invoke: Invoke, tmp_path: Path
 ) -> None:
     (tmp_path / "own").mkdir()
     (tmp_path / "own" / "mine.py").write_text(text)
     options = ["--load", "own/../own/mine.py", "--nemesis-interval", "1", "--time-limit", "20"]
-    result = invoke("run", *words.split(), "--on", "sim", *options)
+    result = invoke("run", *args.split(), "--on", "sim", *options)
     assert result.exit_code == code, result.output
     assert message in result.stderr
 
@@ -210,7 +210,7 @@ SYSTEMS = {"silent": Silent}
 
 
 @pytest.mark.processes
-def test_a_program_that_listens_elsewhere_is_told_where_it_has_to(
+def test_program_that_does_not_listen_is_reported_with_the_expected_address(
     invoke: Invoke, tmp_path: Path
 ) -> None:
     (tmp_path / "silent.py").write_text(SILENT)
@@ -220,25 +220,25 @@ def test_a_program_that_listens_elsewhere_is_told_where_it_has_to(
     assert "does not serve after 1 s (n1 at 127.0.0.1:" in result.stderr
 
 
-@pytest.mark.parametrize("words", ["mine", "register --nemesis rot", "register --system mine"])
-def test_a_forgotten_file_is_hinted_at(
-    words: str, invoke: Invoke, one_line: Callable[[Result], str]
+@pytest.mark.parametrize("args", ["mine", "register --nemesis rot", "register --system mine"])
+def test_unknown_name_suggests_loading_a_plugin(
+    args: str, invoke: Invoke, one_line: Callable[[Result], str]
 ) -> None:
-    line = one_line(invoke("run", *words.split(), "--on", "sim"))
-    assert line.endswith("If it is your own, name its file: --load FILE.py")
+    line = one_line(invoke("run", *args.split(), "--on", "sim"))
+    assert line.endswith("If a plugin defines it, load the plugin with --load FILE.py")
 
 
 @pytest.mark.parametrize(
-    ("words", "table"),
+    ("args", "table"),
     [
         ("mine", "WORKLOADS"),
         ("register --nemesis rot", "NEMESES"),
         ("register --system mine", "SYSTEMS"),
     ],
 )
-def test_a_file_that_does_not_name_what_it_brings_is_hinted_at(
-    words: str, table: str, invoke: Invoke, one_line: Callable[[Result], str], tmp_path: Path
+def test_unknown_name_suggests_the_table_of_a_loaded_plugin(
+    args: str, table: str, invoke: Invoke, one_line: Callable[[Result], str], tmp_path: Path
 ) -> None:
     (tmp_path / "mine.py").write_text("class Mine: ...\n")
-    line = one_line(invoke("run", *words.split(), "--on", "sim", "--load", "mine.py"))
-    assert line.endswith(f"If it is your own, {table} of its file has to name it")
+    line = one_line(invoke("run", *args.split(), "--on", "sim", "--load", "mine.py"))
+    assert line.endswith(f"If a plugin defines it, add it to the plugin's {table} table")

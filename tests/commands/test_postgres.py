@@ -1,4 +1,4 @@
-"""``--system postgres``: a server that the run starts, under faults, and an existing one."""
+"""``--system postgres``, with a server that the run starts and with an existing one."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ PASSWORD = "of-this-test-alone"
 
 @pytest.fixture(scope="module")
 def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    """The URL of a server with a password; the server ends with the module."""
+    """The URL of a password-protected server that runs for the duration of the module."""
     with socket.socket() as free_socket:
         free_socket.bind(("127.0.0.1", 0))
         port = free_socket.getsockname()[1]
@@ -67,7 +67,7 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 
 @contextlib.contextmanager
 def without_standbys(server: str) -> Iterator[None]:
-    """A context in which each commit waits for missing standbys, as on a deposed primary."""
+    """Make every commit wait for a missing standby, as on a deposed primary."""
     names = "ALTER SYSTEM SET synchronous_standby_names = "
     with psycopg.connect(server, password=PASSWORD, autocommit=True) as connection:
         try:
@@ -94,7 +94,7 @@ async def outcome_of(operation: Awaitable[Any]) -> str:
 
 
 @pytest.mark.processes
-def test_a_deposed_primary_gives_no_answer_that_rests_on_what_it_has(
+def test_deposed_primary_returns_no_result_based_on_its_own_data(
     server: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     from splitbrain.systems.postgres.session import DIALECT, Connection
@@ -149,9 +149,7 @@ def test_a_deposed_primary_gives_no_answer_that_rests_on_what_it_has(
 
 
 @pytest.mark.processes
-def test_a_database_without_an_encoding_gives_text(
-    server: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_sql_ascii_database_returns_text(server: str, monkeypatch: pytest.MonkeyPatch) -> None:
     from splitbrain.systems.postgres.session import DIALECT, Connection
 
     monkeypatch.setenv("PGPASSWORD", PASSWORD)
@@ -182,7 +180,7 @@ def test_a_database_without_an_encoding_gives_text(
 
 
 @pytest.mark.processes
-def test_a_commit_whose_wait_for_standbys_was_cancelled_is_open(
+def test_commit_is_undetermined_if_its_wait_for_standbys_is_canceled(
     server: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     from splitbrain.systems.postgres.session import DIALECT, Connection
@@ -224,19 +222,19 @@ def test_a_commit_whose_wait_for_standbys_was_cancelled_is_open(
     asyncio.run(main())
 
 
-def run(*words: str) -> tuple[str, ...]:
-    return ("run", "register", "--system", "postgres", "--time-limit", "3", *words)
+def run(*args: str) -> tuple[str, ...]:
+    return ("run", "register", "--system", "postgres", "--time-limit", "3", *args)
 
 
 @pytest.mark.processes
-def test_a_server_of_our_own_is_valid_under_kill_and_pause(tool: Any) -> None:
-    # Only root may enter the directory in which the server has its data.
+def test_managed_server_is_valid_under_kill_and_pause(tool: Any) -> None:
+    # Make the parent of the server's data directory accessible only to root.
     tool.directory.chmod(0o700)
     completed = tool.call(
         "run", "cas-register", "--system", "postgres", "--nodes", 1, "--nemesis", "kill,pause",
         "--nemesis-interval", 0.7, "--time-limit", 4, "--seed", 1, "--json",
-        "--option", "answered-share=0",
-        PGHOSTADDR="192.0.2.1", PGSSLMODE="require",  # of the user's own servers
+        "--option", "min-response-fraction=0",
+        PGHOSTADDR="192.0.2.1", PGSSLMODE="require",  # settings for the user's other servers
     )  # fmt: skip
     result = json.loads(completed.stdout)
     assert (completed.returncode, result["verdict"]) == (0, "valid"), result["summary"]
@@ -246,7 +244,7 @@ def test_a_server_of_our_own_is_valid_under_kill_and_pause(tool: Any) -> None:
 
 @pytest.mark.processes
 def test_lost_commits_are_invalid_although_serializable_allows_them(tool: Any) -> None:
-    for seed in (2, 3, 4):  # on a busy machine a kill may find everything on disk
+    for seed in (2, 3, 4):  # on a busy machine, all data may be on disk before a kill
         completed = tool.call(
             "run", "append", "--system", "postgres", "--nodes", 1, "--nemesis", "kill",
             "--seed", seed, "--nemesis-interval", 1, "--time-limit", 4, "--rate", 300, "--json",
@@ -262,8 +260,8 @@ def test_lost_commits_are_invalid_although_serializable_allows_them(tool: Any) -
 
 @pytest.mark.processes
 @pytest.mark.deep
-def test_writes_that_were_acknowledged_too_early_are_missed_after_a_kill(tool: Any) -> None:
-    for seed in (2, 3, 4):  # on a busy machine a kill may find everything on disk
+def test_asynchronous_commits_are_lost_after_a_kill(tool: Any) -> None:
+    for seed in (2, 3, 4):  # on a busy machine, all data may be on disk before a kill
         completed = tool.call(
             "run", "register", "--system", "postgres", "--nodes", 1, "--nemesis", "kill",
             "--seed", seed, "--nemesis-interval", 1, "--time-limit", 5, "--rate", 0, "--json",
@@ -279,7 +277,7 @@ def test_writes_that_were_acknowledged_too_early_are_missed_after_a_kill(tool: A
 
 
 @pytest.mark.processes
-def test_transactions_are_judged_by_what_their_level_promises(tool: Any) -> None:
+def test_transactions_are_checked_against_the_guaranteed_level(tool: Any) -> None:
     snapshot = isolation_of_run(tool, "--option", "isolation=repeatable-read")
     assert (snapshot["verdict"], snapshot["stats"]["level"]) == (
         "valid",
@@ -301,17 +299,17 @@ def test_transactions_are_serializable_under_kills(tool: Any) -> None:
     assert "kinds" not in strict["stats"]
 
 
-def isolation_of_run(tool: Any, *words: Any) -> Any:
-    """The result of the checker of transactions for a run with these arguments."""
+def isolation_of_run(tool: Any, *args: Any) -> Any:
+    """Run a test with these arguments, and return the result of its isolation checker."""
     completed = tool.call(
         "run", "append", "--system", "postgres", "--nodes", 1, "--seed", 1, "--rate", 0,
-        "--concurrency", 20, "--json", "--time-limit", 3, *words,
+        "--concurrency", 20, "--json", "--time-limit", 3, *args,
     )  # fmt: skip
     return json.loads(completed.stdout)["checkers"]["isolation"]
 
 
 @pytest.mark.processes
-def test_a_server_that_runs_already_is_left_as_it_was(server: str, tool: Any) -> None:
+def test_existing_server_is_left_unchanged(server: str, tool: Any) -> None:
     def schemas() -> list[Any]:
         with psycopg.connect(server, password=PASSWORD) as connection:
             return connection.execute("SELECT nspname, oid FROM pg_namespace").fetchall()
@@ -331,7 +329,7 @@ def test_a_server_that_runs_already_is_left_as_it_was(server: str, tool: Any) ->
 
 
 @pytest.mark.processes
-def test_a_refused_login_is_one_line(
+def test_rejected_login_is_reported_in_one_line(
     server: str, invoke: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("PGPASSWORD", "wrong")
@@ -344,7 +342,7 @@ def test_a_refused_login_is_one_line(
 
 
 @pytest.mark.processes
-def test_a_missing_server_is_told_with_its_address(invoke: Any) -> None:
+def test_unreachable_server_error_names_its_address(invoke: Any) -> None:
     result = invoke(*run("--endpoints", "postgresql://u@127.0.0.1:1/db"))
     assert result.exit_code == 4
     line = result.stderr.splitlines()[0]
@@ -352,7 +350,7 @@ def test_a_missing_server_is_told_with_its_address(invoke: Any) -> None:
     assert "is the server running" in line
 
 
-def test_a_missing_driver_is_told_with_its_extra(
+def test_missing_driver_error_names_its_extra(
     invoke: Any, one_line: Callable[[Any], str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setitem(sys.modules, "psycopg", None)
@@ -362,7 +360,7 @@ def test_a_missing_driver_is_told_with_its_extra(
 
 
 @pytest.mark.parametrize(
-    ("words", "code", "says"),
+    ("args", "code", "message"),
     [
         (("--endpoints", "postgresql://u:hush@127.0.0.1/db"), 2, "URL holds a password"),
         (("--endpoints", "postgresql://u:hu/sh@127.0.0.1/db"), 2, "URL holds a password"),
@@ -374,21 +372,25 @@ def test_a_missing_driver_is_told_with_its_extra(
         (("--option", "read-from=follower"), 2, "PostgreSQL has leader and eventual"),
         (("--nodes", "1", "--on", "sim"), 4, "choose --on local"),
         (("--nodes", "1", "--nemesis", "clock"), 4, "control socket"),
-        (("--nodes", "1", "--option", "isolation=snapshot"), 2, "postgres has serializable, "),
-        (("--nodes", "1", "--level", "serializable"), 2, "register has none"),
+        (
+            ("--nodes", "1", "--option", "isolation=snapshot"),
+            2,
+            "postgres supports serializable, ",
+        ),
+        (("--nodes", "1", "--level", "serializable"), 2, "the register workload has none"),
     ],
 )
-def test_what_cannot_be_is_one_line(
-    words: tuple[str, ...],
+def test_invalid_settings_are_reported_in_one_line(
+    args: tuple[str, ...],
     code: int,
-    says: str,
+    message: str,
     invoke: Any,
     one_line: Callable[[Any], str],
     tmp_path: Path,
 ) -> None:
-    result = invoke(*run(*words))
+    result = invoke(*run(*args))
     assert result.exit_code == code
     line = one_line(result)
-    assert says in line
+    assert message in line
     assert "hush" not in line
     assert not [path for path in tmp_path.rglob("*.json") if b"hush" in path.read_bytes()]

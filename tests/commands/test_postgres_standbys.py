@@ -22,10 +22,10 @@ except Unsupported as error:
 CUT_OFF = Path(__file__).parents[2] / "drills/standby-cut-off.jsonl"
 
 
-def run_json(tool: Any, workload: str, *words: object) -> dict[str, Any]:
+def run_json(tool: Any, workload: str, *args: object) -> dict[str, Any]:
     completed = tool.call(
         "run", workload, "--system", "postgres", "--nodes", 3, "--json", "--seed", 1,
-        "--option", "failover-after-s=1", "--option", "answered-share=0", *words,
+        "--option", "failover-after-s=1", "--option", "min-response-fraction=0", *args,
         timeout_s=100,
     )  # fmt: skip
     result: dict[str, Any] = json.loads(completed.stdout)
@@ -33,7 +33,7 @@ def run_json(tool: Any, workload: str, *words: object) -> dict[str, Any]:
 
 
 @pytest.mark.processes
-def test_whoever_leads_has_all_that_was_acknowledged(tool: Any) -> None:
+def test_promoted_standby_has_every_acknowledged_write(tool: Any) -> None:
     result = run_json(tool, "register", "--faults", CUT_OFF, "--time-limit", 7)
     assert result["verdict"] == "valid", result["summary"]
     assert tool.labelled() == []
@@ -41,13 +41,13 @@ def test_whoever_leads_has_all_that_was_acknowledged(tool: Any) -> None:
 
 @pytest.mark.processes
 @pytest.mark.deep
-def test_a_standby_that_nobody_waits_for_lacks_writes(tool: Any) -> None:
+def test_asynchronous_standby_loses_writes(tool: Any) -> None:
     result = run_json(
         tool, "register", "--faults", CUT_OFF, "--time-limit", 7,
         "--option", "replication=asynchronous",
     )  # fmt: skip
     assert result["verdict"] == "invalid", result["summary"]
-    # Both show that acknowledged writes are lost; the reads decide which one comes first.
+    # Either anomaly shows that acknowledged writes were lost. Timing decides which comes first.
     assert result["summary"].startswith(("INVALID: a lost write", "INVALID: a stale read"))
     report = (tool.run_directory() / "report.html").read_text()
     assert "a commit waits for no standby, and a standby that is promoted may lack it" in report
@@ -55,9 +55,7 @@ def test_a_standby_that_nobody_waits_for_lacks_writes(tool: Any) -> None:
 
 @pytest.mark.processes
 @pytest.mark.deep
-def test_transactions_read_from_standbys_lag_behind_and_still_fit_together(
-    tool: Any, tmp_path: Path
-) -> None:
+def test_standby_reads_are_stale_but_consistent(tool: Any, tmp_path: Path) -> None:
     cut = {"cut": [["n1", "n2"], ["n2", "n1"], ["n1", "n3"], ["n3", "n1"]]}
     faults = [
         {"time_ns": 1_000_000_000, "f": "start-partition", "parameters": cut, "id": "1"},
@@ -75,7 +73,7 @@ def test_transactions_read_from_standbys_lag_behind_and_still_fit_together(
     assert "parallel-snapshot-isolation" not in isolation["stats"]["ruled_out"]
 
 
-def test_a_server_that_cannot_follow_another_primary_is_refused(
+def test_server_too_old_for_failover_is_rejected(
     invoke: Any, one_line: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for name in ("postgres", "initdb", "pg_basebackup"):

@@ -42,7 +42,7 @@ needs_rabbitmq = pytest.mark.skipif(
 
 @pytest.fixture(scope="module")
 def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Any]:
-    """A broker as a node runs it: its process group, its login and its node."""
+    """A broker that is started like a node, with its process group, login and node."""
     directory = tmp_path_factory.mktemp("rabbitmq")
     ports = []
     for _ in range(3):
@@ -102,7 +102,7 @@ async def serves(broker: Broker) -> bool:
 
 @needs_rabbitmq
 @pytest.mark.processes
-def test_what_a_client_held_when_it_broke_off_is_not_lost(server: Any) -> None:
+def test_message_held_by_a_disconnected_client_is_not_lost(server: Any) -> None:
     async def main() -> None:
         ledger = Ledger(1.0)
         patient = Session([server.broker], ledger)
@@ -115,7 +115,8 @@ def test_what_a_client_held_when_it_broke_off_is_not_lost(server: Any) -> None:
 
         pause(server.group)
         try:
-            with pytest.raises(Definite, match="timeout"):  # whatever it held comes back
+            # An unacknowledged message is requeued
+            with pytest.raises(Definite, match="timeout"):
                 await hasty.dequeue("q")
             with pytest.raises(Undetermined, match="timeout"):
                 await other.enqueue("q", 5)
@@ -134,7 +135,7 @@ def test_what_a_client_held_when_it_broke_off_is_not_lost(server: Any) -> None:
 
 
 def pause(group: int) -> None:
-    """Stop all processes of a group, and wait until none of them runs any more."""
+    """Stop all processes in a group, and wait until none of them is running."""
     os.killpg(group, signal.SIGSTOP)
     while True:
         states = set()
@@ -154,7 +155,7 @@ def fields(broker: Broker) -> dict[str, Any]:
 
 @needs_rabbitmq
 @pytest.mark.processes
-def test_brokers_that_run_already_are_left_as_they_were(
+def test_existing_brokers_are_left_unchanged(
     server: Any, tool: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     broker = server.broker
@@ -197,23 +198,23 @@ def test_brokers_that_run_already_are_left_as_they_were(
 
 @needs_rabbitmq
 @pytest.mark.processes
-def test_a_loss_is_explained_by_what_the_broker_says(server: Any) -> None:
+def test_lost_message_is_explained_by_the_broker_settings(server: Any) -> None:
     node = server.node
     name = member_name("n1", node.address, TestSpec(workload="queue"))
     port = node.ports["dist"].rpartition(":")[2]
     settings = asyncio.run(settings_of(node, name=name, port=port))
     assert settings == {"partition-handling": "pause_minority", "mirrored": "false"}
 
-    def why(kind: str, **settings: str) -> str:
+    def cause(kind: str, **settings: str) -> str:
         spec = TestSpec(workload="queue", options={"queue-type": kind})
         return RabbitMQ().explain(spec, "lost-element", settings)
 
-    assert "restarts the smaller side" in why(
+    assert "restarts the smaller side" in cause(
         "classic", **{"partition-handling": "autoheal", "mirrored": "true"}
     )
-    assert why("classic", **settings) == why("quorum", **settings) == ""
+    assert cause("classic", **settings) == cause("quorum", **settings) == ""
     healed_by_khepri = {"partition-handling": "none", "mirrored": "false"}
-    assert why("classic", **healed_by_khepri) == why("quorum", **healed_by_khepri) == ""
+    assert cause("classic", **healed_by_khepri) == cause("quorum", **healed_by_khepri) == ""
 
 
 @pytest.mark.parametrize(
@@ -228,7 +229,7 @@ def test_a_loss_is_explained_by_what_the_broker_says(server: Any) -> None:
         ((), "quorum", "ignore", True, ""),
     ],
 )
-def test_a_version_that_cannot_do_it_is_refused(
+def test_version_without_the_requested_feature_is_rejected(
     version: tuple[int, ...], kind: str, handling: str, started: bool, problem: str
 ) -> None:
     option = {"queue-type": kind, "partition-handling": handling}
@@ -238,9 +239,7 @@ def test_a_version_that_cannot_do_it_is_refused(
 
 
 @pytest.mark.parametrize(("version", "limited"), [((3, 13), False), ((4, 0), True)])
-def test_no_message_is_dropped_because_it_came_back_often(
-    version: tuple[int, ...], limited: bool
-) -> None:
+def test_delivery_limit_is_disabled(version: tuple[int, ...], limited: bool) -> None:
     declared = []
 
     async def queue_declare(queue: str, **arguments: Any) -> None:
@@ -256,7 +255,7 @@ def test_no_message_is_dropped_because_it_came_back_often(
     ]
 
 
-def test_only_a_returned_message_is_certainly_in_no_queue() -> None:
+def test_only_a_returned_message_is_a_definite_failure() -> None:
     commands = aiormq.spec.Basic
     returned = SimpleNamespace(delivery=commands.Return(reply_text="NO_ROUTE", routing_key="q"))
     assert isinstance(
@@ -274,17 +273,17 @@ def test_only_a_returned_message_is_certainly_in_no_queue() -> None:
 
 
 @pytest.mark.parametrize(
-    ("words", "code", "message"),
+    ("args", "code", "message"),
     [
-        (("register",), 4, "does not offer; choose queue"),
+        (("register",), 4, "operations; choose queue"),
         (("queue", "--nemesis", "partition"), 4, "--on netns"),
         (("queue", "--endpoints", "amqp://me:secret@host"), 2, "a URL holds a password"),
         (("queue", "--option", "queue-type=stream"), 2, "quorum"),
     ],
 )
-def test_what_cannot_be_is_refused_in_one_line(
-    invoke: Any, words: tuple[str, ...], code: int, message: str
+def test_invalid_settings_are_rejected(
+    invoke: Any, args: tuple[str, ...], code: int, message: str
 ) -> None:
-    result = invoke("run", *words, "--system", "rabbitmq")
+    result = invoke("run", *args, "--system", "rabbitmq")
     assert (result.exit_code, message in result.stderr) == (code, True), result.stderr
     assert "secret" not in result.stderr

@@ -1,4 +1,4 @@
-"""``--system redis`` from the command line: what it finds, and its error messages."""
+"""``--system redis`` on the command line: the anomalies that it finds, and its error messages."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ if shutil.which("redis-server") is None:
 
 @contextlib.contextmanager
 def silent_port() -> Iterator[str]:
-    """An address at which nobody listens; its port stays reserved in the context."""
+    """Yield an address whose port is reserved but has no listener."""
     with socket.socket() as bound_socket:
         bound_socket.bind(("127.0.0.1", 0))
         yield f"127.0.0.1:{bound_socket.getsockname()[1]}"
@@ -30,7 +30,7 @@ def silent_port() -> Iterator[str]:
 
 @pytest.mark.processes
 @pytest.mark.usefixtures("network_namespaces")
-def test_a_primary_that_was_cut_off_loses_what_it_acknowledges(tool: Any) -> None:
+def test_partitioned_primary_loses_acknowledged_writes(tool: Any) -> None:
     completed = tool.call(
         "run", "register", "--system", "redis", "--on", "netns", "--nodes", 3, "--seed", 1,
         "--time-limit", 6, "--faults", "primary-cut-off.jsonl", "--option", "failover-after-s=0.5",
@@ -38,28 +38,28 @@ def test_a_primary_that_was_cut_off_loses_what_it_acknowledges(tool: Any) -> Non
     )  # fmt: skip
     assert completed.returncode == 1, completed.stdout + completed.stderr
     assert re.search(r"^server  (Redis|Valkey) \d+\.\d+\.\d+$", completed.stdout, re.MULTILINE)
-    (why,) = (line for line in completed.stdout.splitlines() if line.startswith("why "))
-    assert "acknowledges a write before its replicas have it" in why
-    assert "(min-replicas-to-write=0); n1 led, then n" in why
+    (cause,) = (line for line in completed.stdout.splitlines() if line.startswith("cause "))
+    assert "acknowledges a write before its replicas have it" in cause
+    assert "(min-replicas-to-write=0); the leader was n1, then n" in cause
     assert tool.labelled() == []
 
 
 @pytest.mark.processes
-def test_a_server_that_syncs_each_write_survives_its_death(tool: Any) -> None:
+def test_server_with_appendfsync_always_survives_kills(tool: Any) -> None:
     completed = tool.call(
         "run", "append", "--system", "redis", "--nodes", 1, "--seed", 1, "--time-limit", 3, "--json",
         "--nemesis", "kill", "--nemesis-interval", 1, "--option", "appendfsync=always",
-        "--option", "answered-share=0", timeout_s=100,
+        "--option", "min-response-fraction=0", timeout_s=100,
     )  # fmt: skip
     result = json.loads(completed.stdout)
     assert result["verdict"] == "valid", result["summary"]
     assert result["faults"]["kill"]["effective"]
 
 
-def test_all_faults_spare_what_redis_cannot_do_without(invoke: Any) -> None:
-    def all_faults(*words: str) -> Any:
+def test_nemesis_all_omits_faults_outside_the_fault_model(invoke: Any) -> None:
+    def all_faults(*args: str) -> Any:
         result = invoke(
-            "run", "register", "--system", "redis", "--nemesis", "all", "--dry-run", *words
+            "run", "register", "--system", "redis", "--nemesis", "all", "--dry-run", *args
         )
         spec = json.loads(result.stdout)
         return sorted(spec.get("nemesis", [])), spec.get("options", {}).get("targets")
@@ -73,7 +73,7 @@ def test_all_faults_spare_what_redis_cannot_do_without(invoke: Any) -> None:
 
 
 @pytest.mark.parametrize(
-    ("words", "code", "message"),
+    ("args", "code", "message"),
     [
         ("--nemesis partition", 4, "use --on netns"),
         ("--option min-replicas-to-write=3", 2, "of 3 nodes 2 are replicas"),
@@ -83,23 +83,23 @@ def test_all_faults_spare_what_redis_cannot_do_without(invoke: Any) -> None:
         ("--endpoints rediss://{}?cafile=none.pem", 2, "none.pem: No such file"),
     ],
 )
-def test_what_cannot_be_is_refused_in_one_line(
-    invoke: Any, one_line: Any, words: str, code: int, message: str
+def test_invalid_settings_are_reported_in_one_line(
+    invoke: Any, one_line: Any, args: str, code: int, message: str
 ) -> None:
     with silent_port() as address:
-        words = words.format(address)
-        result = invoke("run", "register", "--system", "redis", "--nodes", "3", *words.split())
+        args = args.format(address)
+        result = invoke("run", "register", "--system", "redis", "--nodes", "3", *args.split())
     line = one_line(result)
     assert (result.exit_code, message in line) == (code, True), line
     assert "secret" not in line
 
 
-def test_a_server_that_does_not_answer_is_told(invoke: Any) -> None:
+def test_unreachable_server_is_reported(invoke: Any) -> None:
     with silent_port() as address:
         result = invoke(
             "run", "register", "--system", "redis", "--endpoints", f"redis://{address}"
         )
     assert result.exit_code == 4
-    line, _ = result.stderr.splitlines()  # and where the history so far is kept
+    line, _ = result.stderr.splitlines()  # the second line names the run directory
     assert line.startswith(f"splitbrain: {address} does not serve: Error 111 connecting")
     assert line.endswith("is it running, and is the address right?")

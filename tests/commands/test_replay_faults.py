@@ -1,4 +1,4 @@
-"""``--faults FILE``: the same faults at the same times, and messages about impossible ones."""
+"""``--faults FILE``: replaying a schedule, and the errors for invalid or unsupported faults."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def fault_at(seconds: float, f: str, **fields: Any) -> dict[str, Any]:
 
 
 def requests_and_completions(run: Path) -> list[tuple[Op, Op]]:
-    """The requests to start and stop faults in a run, each with its completion."""
+    """Return each request to start or stop a fault, paired with its completion."""
     operations = [
         op for op in read_run(run).history.nemesis_ops() if op.f.startswith(("start-", "stop-"))
     ]
@@ -45,7 +45,7 @@ def requests_and_completions(run: Path) -> list[tuple[Op, Op]]:
 
 
 def faults_of(run: Path) -> list[dict[str, Any]]:
-    """The lines of faults.jsonl without the leader, which is only information."""
+    """Return the lines of faults.jsonl without the leader, which is only informational."""
     lines = [json.loads(line) for line in (run / "faults.jsonl").read_text().splitlines()]
     for line in lines:
         line.get("parameters", {}).pop("leader", None)
@@ -66,14 +66,17 @@ def recorded(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return run_trial(arguments, store=tmp_path_factory.mktemp("recorded"), seed=4).directory
 
 
-# --- the same again -------------------------------------------------------------------------------
+# --- replaying a schedule
+# ---------------------------------------------------------------------------
 
 
-def test_on_sim_the_same_faults_come_at_the_same_times(recorded: Path, invoke: Invoke) -> None:
-    words = (
+def test_simulation_replays_the_same_faults_at_the_same_times(
+    recorded: Path, invoke: Invoke
+) -> None:
+    args = (
         "run register --on sim --bug ack-on-append --time-limit 25 --rate 20 --seed 4 --faults"
     )
-    assert invoke(*words.split(), recorded / "faults.jsonl").exit_code == 1
+    assert invoke(*args.split(), recorded / "faults.jsonl").exit_code == 1
     recorded_faults, repeated_faults = faults_of(recorded), faults_of(latest(Path("store")))
     assert len({line["f"] for line in recorded_faults}) > 6
     assert not {name for line in recorded_faults for name in line.get("targets", ())} & set(
@@ -82,20 +85,20 @@ def test_on_sim_the_same_faults_come_at_the_same_times(recorded: Path, invoke: I
     end_ns = requests_and_completions(recorded)[0][0].time_ns + 23_000_000_000
     assert len(repeated_faults) == len(recorded_faults)
     for repeated_fault, recorded_fault in zip(repeated_faults, recorded_faults, strict=True):
-        # A timer of virtual time is never early and may be a nanosecond late.  The end of the main
-        # phase stops faults once the clients have finished.
+        # A virtual timer is never early, but can be a nanosecond late. At the end of the main
+        # phase, faults are stopped only after the clients have finished.
         slack_ns = 10 if recorded_fault["time_ns"] < end_ns else 2_000_000_000
         assert abs(repeated_fault.pop("time_ns") - recorded_fault.pop("time_ns")) <= slack_ns
         assert repeated_fault == recorded_fault
 
 
 @pytest.mark.processes
-def test_on_local_the_same_faults_come_at_the_same_times(
+def test_local_run_replays_the_same_faults_at_the_same_times(
     recorded: Path, invoke: Invoke, tmp_path: Path
 ) -> None:
     lines = faults_of(recorded)
     seconds = 12.0
-    # Faults whose stops come later are stopped by the end of the main phase.
+    # Faults whose stop is scheduled later are stopped at the end of the main phase.
     early_faults = [
         line
         for line in lines
@@ -103,8 +106,8 @@ def test_on_local_the_same_faults_come_at_the_same_times(
         and not line["f"].endswith(("loss", "duplication", "reordering"))
     ]
     assert len({line["f"] for line in early_faults}) > 4
-    words = f"run register --on local --time-limit {seconds} --seed 9 --faults"
-    result = invoke(*words.split(), write(tmp_path / "early.jsonl", *early_faults))
+    args = f"run register --on local --time-limit {seconds} --seed 9 --faults"
+    result = invoke(*args.split(), write(tmp_path / "early.jsonl", *early_faults))
     assert result.exit_code == 0, result.output
     run_directory = latest(Path("store"))
     run = requests_and_completions(run_directory)
@@ -116,8 +119,8 @@ def test_on_local_the_same_faults_come_at_the_same_times(
         assert completion.value["targets"] == line.get("targets", [])
         parameters = {k: v for k, v in completion.value["parameters"].items() if k != "leader"}
         assert parameters == line.get("parameters", {})
-        # Faults are on time, unless the nemesis still observes the effect of the previous one.  If the
-        # nodes were not ready for the first fault, all are late by the same time.
+        # A fault is on time unless the nemesis is still probing the previous one. If the nodes were
+        # not ready for the first fault, all faults are delayed by the same amount.
         due_ns = max(line["time_ns"] + late_ns, free_ns)
         assert request.time_ns - line["time_ns"] - late_ns >= -1000
         assert request.time_ns - due_ns < 1_000_000_000, (request.f, request.time_ns, due_ns)
@@ -125,8 +128,10 @@ def test_on_local_the_same_faults_come_at_the_same_times(
 
 
 @pytest.mark.deep
-def test_following_the_leader(recorded: Path, tmp_path: Path) -> None:
-    """With other seeds other nodes lead; faults of the old leader are moved to the current one."""
+def test_follow_leader_redirects_faults_to_the_current_leader(
+    recorded: Path, tmp_path: Path
+) -> None:
+    """A different seed elects a different leader, which then receives the recorded leader's faults."""
     arguments = {
         "workload": "register",
         "faults": str(recorded / "faults.jsonl"),
@@ -159,7 +164,8 @@ def test_following_the_leader(recorded: Path, tmp_path: Path) -> None:
     assert moved_count > 2
 
 
-# --- what makes no sense --------------------------------------------------------------------------
+# --- malformed schedules
+# ----------------------------------------------------------------------------
 
 CUT = {"cut": [["n1", "n2"], ["n2", "n1"]]}
 
@@ -181,16 +187,22 @@ CUT = {"cut": [["n1", "n2"], ["n2", "n1"]]}
             fault_at(1, "start-delay", parameters={"links": [["n1", "x"]]}),
             "unknown node in links 'x'",
         ),
-        (fault_at(1, "start-delay", parameters={"links": "n1"}), "links is 'n1'; its form is"),
+        (
+            fault_at(1, "start-delay", parameters={"links": "n1"}),
+            "invalid value 'n1' for links: expected pairs",
+        ),
         (
             fault_at(1, "start-delay", parameters={"delay_ms": "9"}),
-            "delay_ms is '9'; a number is needed",
+            "delay_ms is '9'; expected a number",
         ),
         (
             fault_at(1, "start-clock-jump", targets=["n1"]),
-            "delta_ms is missing; a number is needed",
+            "delta_ms is missing; expected a number",
         ),
-        (fault_at(1, "stop-clock-jump", id="c"), "clock-jump is over at once and has no stop"),
+        (
+            fault_at(1, "stop-clock-jump", id="c"),
+            "clock-jump is instantaneous, so it cannot be stopped",
+        ),
         (
             fault_at(1, "start-admin", parameters={"action": "transfer-leadr"}),
             "did you mean transfer-l",
@@ -203,7 +215,7 @@ CUT = {"cut": [["n1", "n2"], ["n2", "n1"]]}
         (fault_at(1, "stop-fire"), "unknown scheduled fault 'stop-fire'"),
     ],
 )
-def test_nonsense_is_told_with_its_line(
+def test_malformed_fault_is_reported_with_its_line(
     fault: dict[str, Any], message: str, invoke: Invoke, one_line: OneLine, tmp_path: Path
 ) -> None:
     path = write(tmp_path / "f.jsonl", fault_at(9, "start-partition", parameters=CUT), fault)
@@ -215,13 +227,13 @@ def test_nonsense_is_told_with_its_line(
     assert not Path("store").exists(), "nothing was started"
 
 
-def test_several_lines_are_counted_and_shipped_schedules_numbered(
+def test_error_lists_further_lines_and_numbers_the_faults_of_bundled_schedules(
     invoke: Invoke, one_line: OneLine, tmp_path: Path
 ) -> None:
     bad = [fault_at(3 - n, "start-kill", targets=["n6"], id=str(n)) for n in range(3)]
     result = invoke("run", "register", "--faults", write(tmp_path / "f.jsonl", *bad))
     assert f"{tmp_path}/f.jsonl:1: unknown node 'n6'" in (line := one_line(result))
-    assert line.endswith("(and lines 2, 3 too)")
+    assert line.endswith("(more errors at lines 2, 3)")
     result = invoke("run", "register", "--nodes", 2, "--faults", "vote-not-durable")
     assert result.exit_code == 2
     assert (
@@ -230,7 +242,8 @@ def test_several_lines_are_counted_and_shipped_schedules_numbered(
     )
 
 
-# --- what is not possible here --------------------------------------------------------------------
+# --- unsupported faults
+# -----------------------------------------------------------------------------
 
 MIXED = (
     fault_at(2, "start-partition", parameters={"shape": "isolate-leader"}, id="p"),
@@ -245,17 +258,17 @@ MIXED = (
     fault_at(8, "start-kill", targets=["n3"], id="l"),
     fault_at(9, "stop-kill", id="l"),
 )
-"""Ids may be reused: the last stop ends the kill."""
+"""IDs can be reused, so the last stop ends the kill."""
 
 
-def test_all_that_a_substrate_lacks_is_named_before_the_start(
+def test_all_unsupported_faults_are_listed_before_the_run_starts(
     invoke: Invoke, one_line: OneLine, tmp_path: Path
 ) -> None:
     path = write(tmp_path / "f.jsonl", *MIXED)
     result = invoke("run", "register", "--on", "local", "--faults", path)
     assert result.exit_code == 4
     line = one_line(result)
-    assert f"scheduled faults of {path} that are not possible on local: " in line
+    assert f"scheduled faults in {path} are not supported on local: " in line
     assert "loss (lines 2, 6), duplication (line 5): on a TCP proxy" in line
     assert line.endswith("use --on sim, or --on docker or ssh, where packets can be lost; "
                          "--skip-unsupported leaves them out")  # fmt: skip
@@ -270,10 +283,12 @@ def test_all_that_a_substrate_lacks_is_named_before_the_start(
     )
 
 
-def test_left_out_with_their_stops(invoke: Invoke, tmp_path: Path) -> None:
+def test_unsupported_faults_are_skipped_with_their_stops(
+    invoke: Invoke, tmp_path: Path
+) -> None:
     path = write(tmp_path / "f.jsonl", *MIXED)
-    words = "run register --on local --dry-run --skip-unsupported --faults"
-    spec = json.loads(invoke(*words.split(), path).stdout)
+    args = "run register --on local --dry-run --skip-unsupported --faults"
+    spec = json.loads(invoke(*args.split(), path).stdout)
     remaining_functions = ["start-partition", "stop-partition", "start-kill", "stop-kill"]
     assert [fault["f"] for fault in spec["schedule"]] == remaining_functions
     left_out = [(entry["fault"]["f"], entry["lacks"]) for entry in spec["left_out"]]
@@ -284,13 +299,13 @@ def test_left_out_with_their_stops(invoke: Invoke, tmp_path: Path) -> None:
     ]
     result = invoke("run", "register", "--skip-unsupported")
     assert result.exit_code == 2
-    assert "--skip-unsupported goes with --faults" in result.stderr
+    assert "--skip-unsupported requires --faults" in result.stderr
 
 
-def test_what_was_left_out_is_told_by_terminal_result_and_report(
+def test_skipped_faults_appear_in_the_terminal_the_result_and_the_report(
     invoke: Invoke, tmp_path: Path
 ) -> None:
-    """A bridge needs four nodes; a run from the spec.json of that run still reports it."""
+    """A bridge needs four nodes. A run that reuses the spec.json still reports the skipped faults."""
     bridge = {"shape": "bridge"}
     path = write(
         tmp_path / "f.jsonl",
@@ -300,13 +315,13 @@ def test_what_was_left_out_is_told_by_terminal_result_and_report(
         fault_at(4, "stop-kill", id="k"),
         fault_at(5, "start-partition", parameters=bridge),
     )
-    words = ["run", "register", "--on", "sim", "--nodes", 3, "--time-limit", 8, "--seed", 1]
-    refused = invoke(*words, "--faults", path)
-    assert refused.exit_code == 4
-    assert "partition bridge (lines 1, 5): it needs 4 nodes or more" in refused.stderr
+    args = ["run", "register", "--on", "sim", "--nodes", 3, "--time-limit", 8, "--seed", 1]
+    rejected = invoke(*args, "--faults", path)
+    assert rejected.exit_code == 4
+    assert "partition bridge (lines 1, 5): at least 4 nodes are required" in rejected.stderr
     fault_arguments: Sequence[object] = (path, "--skip-unsupported")
     for _ in range(2):
-        completed = invoke(*words, "--faults", *fault_arguments)
+        completed = invoke(*args, "--faults", *fault_arguments)
         assert completed.exit_code == 0, completed.output
         message = "2 scheduled faults left out: partition 2\u00d7: it needs 4 nodes or more"
         assert message in completed.stdout
@@ -327,7 +342,7 @@ def test_what_was_left_out_is_told_by_terminal_result_and_report(
 # --- drills and pytest ----------------------------------------------------------------------------
 
 
-def test_a_drill_leaves_out_too_or_blames_the_line_of_the_file(tmp_path: Path) -> None:
+def test_drill_skips_unsupported_faults_or_reports_the_line(tmp_path: Path) -> None:
     write(tmp_path / "f.jsonl", *MIXED)
     drill = tmp_path / "d.toml"
     text = (
@@ -340,18 +355,18 @@ def test_a_drill_leaves_out_too_or_blames_the_line_of_the_file(tmp_path: Path) -
     assert (len(on_sim.spec.left_out), len(on_local.spec.left_out)) == (0, 3)
     assert plain.spec.schedule == ()
     drill.write_text(text.format("false"))
-    with pytest.raises(MalformedDrill) as refused:
+    with pytest.raises(MalformedDrill) as rejected:
         read_drill(drill, Catalogs())
-    (problem,) = refused.value.problems
+    (problem,) = rejected.value.problems
     assert (problem.line, problem.exit_code) == (7, 4)
     write(tmp_path / "f.jsonl", fault_at(1, "start-kill", targets=["n6"]))
-    with pytest.raises(MalformedDrill) as refused:
+    with pytest.raises(MalformedDrill) as rejected:
         read_drill(drill, Catalogs())
-    assert {problem.line for problem in refused.value.problems} == {7}
-    assert "f.jsonl:1: unknown node 'n6'" in str(refused.value)
+    assert {problem.line for problem in rejected.value.problems} == {7}
+    assert "f.jsonl:1: unknown node 'n6'" in str(rejected.value)
 
 
-def test_the_words_of_pytest(tmp_path: Path) -> None:
+def test_pytest_arguments_can_skip_unsupported_faults(tmp_path: Path) -> None:
     write(
         tmp_path / "f.jsonl",
         fault_at(2, "start-partition", parameters={"shape": "majorities-ring"}, id="b"),

@@ -1,4 +1,4 @@
-"""``--operations``: clients carry out these operations, or an invalid one is reported with its line."""
+"""``--operations``: clients run the scripted operations, and invalid ones are rejected."""
 
 import pytest
 
@@ -24,7 +24,7 @@ def invocations(run, *, until_ns=10**18):
     ]
 
 
-def test_clients_do_what_they_are_told(tmp_path):
+def test_clients_run_the_scripted_operations(tmp_path):
     rows = [(1.5, 0, "write", 0, 7), (1.6, 1, "read", 0), (1.7, 0, "write", 0, 8)]
     arguments = {"workload": "register", "nodes": 1, "operations": rows}
     run = run_trial(arguments, store=tmp_path, seed=1)
@@ -34,13 +34,13 @@ def test_clients_do_what_they_are_told(tmp_path):
         (0, "write", 0, 8),
     ]
     assert run.valid, run.sentence
-    assert len(invocations(run)) <= 7, "the final phase asks for little"
+    assert len(invocations(run)) <= 7, "the final phase adds only a few operations"
 
     file = run.directory / "history.jsonl"
     repeated_run = run_trial({**arguments, "operations": str(file)}, store=tmp_path, seed=2)
     assert invocations(repeated_run)[:3] == invocations(run)[:3]
     assert len(invocations(repeated_run)) == len(invocations(run)), (
-        "what the final phase asked for is not a script"
+        "the final phase's operations must not become part of the script"
     )
 
 
@@ -55,21 +55,23 @@ def test_clients_do_what_they_are_told(tmp_path):
         (
             "register",
             '{"time_ns":5,"f":"cas","key":1,"value":3}',
-            "operation of register 'cas'",
+            "unknown register operation 'cas'",
         ),
         ("register", '{"time_ns":5,"f":"read","key":1,"who":3}', "unknown field 'who'"),
-        ("bank", '{"time_ns":-5,"f":"read"}', "not negative"),
+        ("bank", '{"time_ns":-5,"f":"read"}', "must not be negative"),
     ],
 )
-def test_what_a_workload_cannot_do_is_refused_with_its_line(tmp_path, name, line, problem):
+def test_unsupported_operation_is_rejected_with_its_line(tmp_path, name, line, problem):
     path = tmp_path / "operations.jsonl"
     good = '{"time_ns":1,"f":"read"}' if name == "bank" else '{"time_ns":1,"f":"read","key":1}'
     path.write_text(f"{good}\n{line}\n")
-    with pytest.raises(MalformedFile, match=problem) as refused:
+    with pytest.raises(MalformedFile, match=problem) as rejected:
         find_operations(str(path), workload(name))
-    assert refused.value.line == 2
+    assert rejected.value.line == 2
 
 
-def test_rows_of_a_test_are_refused_by_their_number():
-    with pytest.raises(RequestError, match=r"operation 2: .* no operation, whose columns are"):
+def test_invalid_row_is_rejected_with_its_number():
+    with pytest.raises(
+        RequestError, match=r"operation 2: invalid row .*: expected \(time, worker"
+    ):
         find_operations([(1, 0, "read", 1), ("soon", 0, "read", 1)], workload("register"))

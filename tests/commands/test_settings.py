@@ -1,4 +1,4 @@
-"""Settings of a test have the same meaning on the command line, in files and in Python."""
+"""Test settings have the same meaning on the command line, in files and in Python."""
 
 from __future__ import annotations
 
@@ -20,18 +20,20 @@ from splitbrain.runner.specify import make_spec
     ("flag", "value"),
     [("--time-limit", "0"), ("--nemesis-interval", "-1"), ("--rate", "inf"), ("--rate", "-1")],
 )
-def test_a_number_out_of_range_is_refused_by_the_name_that_was_used(
+def test_range_error_names_the_setting_as_the_user_wrote_it(
     flag: str, value: str, invoke: Callable[..., Any], tmp_path: Path
 ) -> None:
     result = invoke("run", "register", "--on", "sim", flag, value)
     assert result.exit_code == 2
-    assert f"{flag} {value}: expected a number " in result.stderr
+    assert f"invalid value {value} for {flag}: expected a number " in result.stderr
     name = flag.removeprefix("--").replace("-", "_")
-    with pytest.raises(RequestError, match=f"^{name}={float(value)}: expected a number "):
+    with pytest.raises(
+        RequestError, match=f"^invalid value {float(value)} for {name}: expected a number "
+    ):
         run_trial({"workload": "register", name: float(value)}, store=tmp_path, seed=1)
 
 
-def test_what_is_left_out_is_as_in_a_spec(tmp_path: Path) -> None:
+def test_omitted_settings_have_the_spec_defaults(tmp_path: Path) -> None:
     file = tmp_path / "some.toml"
     file.write_text(
         '[[scenario]]\nname = "a"\nworkload = "register"\noptions = {check = "none"}'

@@ -1,4 +1,4 @@
-"""SIGINT and SIGTERM: the first heals, checks and reports; the second heals and exits with 4."""
+"""The first SIGINT or SIGTERM heals, checks and reports. The second only heals, and exits with 4."""
 
 from __future__ import annotations
 
@@ -30,12 +30,12 @@ def history(run: Path) -> list[dict[str, Any]]:
 
 
 def open_faults(run: Path) -> set[str]:
-    """Ids of the faults that were started, and whose stop has no completion."""
+    """Return the IDs of the faults that have started but have not finished stopping."""
     event_counts: dict[str, int] = {}
     for op in history(run):
         if op["process"] == -1 and op["f"].startswith(("start-", "stop-")):
             event_counts[op["value"]["id"]] = event_counts.get(op["value"]["id"], 0) + 1
-    # An invocation and a completion each, of the start and of the stop.
+    # The start and the stop each have an invocation and a completion.
     return {id_ for id_, events in event_counts.items() if 2 <= events < 4}
 
 
@@ -59,7 +59,7 @@ def test_one_signal_heals_checks_and_reports(
 ) -> None:
     child = tool.start(*LOCAL, "--nemesis", nemesis, "--nemesis-interval", "1")
     run = tool.run_directory()
-    wait_for(lambda: open_faults(run), "a fault in force", 60)
+    wait_for(lambda: open_faults(run), "an active fault", 60)
     assert len(tool.labelled()) >= 3
     assert len(tool.links()) == 1
     begin_s = time.monotonic()
@@ -80,13 +80,11 @@ def test_one_signal_heals_checks_and_reports(
 
 
 @pytest.mark.processes
-def test_a_second_signal_heals_and_gives_up(
-    tool: Any, invoke: Invoke, wait_for: WaitFor
-) -> None:
+def test_second_signal_heals_and_aborts(tool: Any, invoke: Invoke, wait_for: WaitFor) -> None:
     child = tool.start(*LOCAL, "--nemesis", "pause", "--nemesis-interval", "1")
     run = tool.run_directory()
-    wait_for(lambda: open_faults(run), "a fault in force", 60)
-    for _ in range(3):  # the third must not disturb the healing
+    wait_for(lambda: open_faults(run), "an active fault", 60)
+    for _ in range(3):  # the third signal must not interrupt the healing
         child.send_signal(signal.SIGINT)
         time.sleep(0.05)
     code, _, err = end_of(child)
@@ -99,7 +97,7 @@ def test_a_second_signal_heals_and_gives_up(
 
 @pytest.mark.processes
 @pytest.mark.parametrize("delay_s", [0.0, 0.5])
-def test_a_signal_before_the_first_operation_leaves_nothing(
+def test_signal_before_the_first_operation_leaves_nothing_behind(
     delay_s: float, tool: Any, wait_for: WaitFor
 ) -> None:
     child = tool.start(*LOCAL)
@@ -111,7 +109,7 @@ def test_a_signal_before_the_first_operation_leaves_nothing(
     nothing_is_left(tool)
 
 
-def test_in_simulation_a_signal_ends_the_run_too(tool: Any, wait_for: WaitFor) -> None:
+def test_signal_ends_a_simulation(tool: Any, wait_for: WaitFor) -> None:
     child = tool.start(*SIM, "--test-count", "3", "--json")
     run = tool.run_directory()
     wait_for(lambda: len(history(run)) > 1000, "a thousand events")
@@ -121,11 +119,11 @@ def test_in_simulation_a_signal_ends_the_run_too(tool: Any, wait_for: WaitFor) -
     assert (code, row["verdict"]) == (3, "unknown")
     (only,) = row["results"]
     assert only["reason"] == "unfinished"
-    assert len(list(run.parent.iterdir())) == 1, "the runs after it were not begun"
+    assert len(list(run.parent.iterdir())) == 1, "the remaining runs must not start"
     assert (run / "report.html").exists()
 
 
-def test_in_simulation_a_second_signal_gives_up(
+def test_second_signal_aborts_a_simulation(
     tool: Any, invoke: Invoke, wait_for: WaitFor
 ) -> None:
     child = tool.start(*SIM)
@@ -135,12 +133,12 @@ def test_in_simulation_a_second_signal_gives_up(
     child.send_signal(signal.SIGINT)
     code, _, err = end_of(child)
     assert code == 4
-    assert "second signal" in err or "interrupted; splitbrain check" in err
+    assert "second signal" in err or "interrupted; to check the partial history" in err
     assert invoke("check", run).exit_code == 3
 
 
 @pytest.mark.parametrize("which", [signal.SIGINT, signal.SIGTERM])
-def test_a_signal_while_judging_names_the_run(
+def test_signal_during_the_check_names_the_run_directory(
     which: signal.Signals,
     invoke: Callable[..., Any],
     one_line: Callable[..., str],
@@ -154,16 +152,16 @@ def test_a_signal_while_judging_names_the_run(
 
     kinds = (signal.SIGINT, signal.SIGTERM)
     old_handlers = {kind: signal.getsignal(kind) for kind in kinds}
-    monkeypatch.setattr(module, "judge_run", slow)
+    monkeypatch.setattr(module, "evaluate_run", slow)
     try:
         result = invoke("run", "register", "--on", "sim", "--time-limit", "2", "--json")
-        # The tool is about to end: another signal must not replace its exit code.
+        # The process is about to exit, so another signal must not change its exit code.
         assert [signal.getsignal(kind) for kind in kinds] == [signal.SIG_IGN] * 2
     finally:
         for kind, handler in old_handlers.items():
             signal.signal(kind, handler)
     assert result.exit_code == 4
-    assert "interrupted; splitbrain check store/register/" in result.stderr
+    assert "to check the partial history, run splitbrain check store/register/" in result.stderr
     monkeypatch.undo()
 
 
@@ -174,7 +172,7 @@ def send_signal() -> None:
     os.kill(os.getpid(), signal.SIGTERM)
 
 
-def test_one_that_comes_before_the_loop_stops_what_runs_in_it() -> None:
+def test_signal_before_the_loop_starts_stops_its_task() -> None:
     async def wait(stop: asyncio.Event) -> str:
         async with asyncio.timeout(5):
             await stop.wait()
@@ -185,19 +183,19 @@ def test_one_that_comes_before_the_loop_stops_what_runs_in_it() -> None:
         assert asyncio.run(signals.run(wait)) == "stopped"
 
 
-def test_one_that_comes_after_it_gives_up_once_the_loop_is_closed() -> None:
+def test_signal_after_the_loop_ends_is_raised_once_the_loop_is_closed() -> None:
     reached_end = []
 
     def struck(signals: Signals) -> None:
         with signals.hold():
             send_signal()
-            reached_end.append("the loop is closed in peace")
+            reached_end.append("the loop was closed")
 
     with Signals() as signals, pytest.raises(KeyboardInterrupt):
         struck(signals)
     assert reached_end
 
 
-def test_outside_it_gives_up_at_once() -> None:
+def test_signal_outside_the_loop_is_raised_immediately() -> None:
     with Signals(), pytest.raises(KeyboardInterrupt):
         send_signal()

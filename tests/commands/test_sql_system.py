@@ -1,4 +1,4 @@
-"""A user's own SQL database, whose class names the leader."""
+"""A custom SQL system whose class identifies the leader."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-# Three separate servers; all clients connect to n2, as to the primary of a cluster with standbys.
+# Three separate servers. All clients connect to n2, as if it were a primary with two standbys.
 PLUGIN = """
 import splitbrain as sb
 from splitbrain.skeletons import stand_in
@@ -55,7 +55,7 @@ SYSTEMS = {"shop": Shop}
 
 
 @pytest.mark.processes
-def test_the_leader_that_the_class_names_is_waited_for_and_hit(tool: Any) -> None:
+def test_run_waits_for_the_reported_leader_and_targets_it(tool: Any) -> None:
     (tool.directory / "shop.py").write_text(PLUGIN)
     completed = tool.call(
         "run", "set", "--load", "shop.py", "--system", "shop", "--nodes", 3, "--nemesis", "kill",
@@ -70,7 +70,7 @@ def test_the_leader_that_the_class_names_is_waited_for_and_hit(tool: Any) -> Non
 
 
 @pytest.mark.processes
-def test_an_isolation_level_that_the_server_does_not_know_ends_the_start(tool: Any) -> None:
+def test_unsupported_isolation_level_fails_at_startup(tool: Any) -> None:
     (tool.directory / "shop.py").write_text(PLUGIN.replace("BEGIN IMMEDIATE", "BEGIN LEVEL {}"))
     completed = tool.call("run", "bank", "--load", "shop.py", "--system", "shop", "--nodes", 3)
     assert completed.returncode == 4

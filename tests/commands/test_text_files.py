@@ -1,4 +1,4 @@
-"""Files that people write by hand are read in each encoding and with all line ends of editors."""
+"""Handwritten files can use any common encoding and line ending."""
 
 from __future__ import annotations
 
@@ -18,14 +18,14 @@ from splitbrain.substrates.ssh.hosts import choose_hosts
 from splitbrain.systems.minitikv.system import Minitikv
 
 SAVED: dict[str, Callable[[str], bytes]] = {
-    "UTF-8 with a mark": lambda text: codecs.BOM_UTF8 + text.encode(),
+    "UTF-8 with BOM": lambda text: codecs.BOM_UTF8 + text.encode(),
     "UTF-16": lambda text: text.encode("utf-16"),
-    "UTF-16, no mark": lambda text: text.encode("utf-16-le"),
+    "UTF-16 without BOM": lambda text: text.encode("utf-16-le"),
     "UTF-32": lambda text: text.encode("utf-32"),
     "CR LF": lambda text: text.replace("\n", "\r\n").encode(),
     "CR": lambda text: text.replace("\n", "\r").encode(),
     "NEL": lambda text: text.replace("\n", "\x85").encode(),
-    "no end of line at the end": lambda text: text.rstrip("\n").encode(),
+    "no final newline": lambda text: text.rstrip("\n").encode(),
 }
 DRILL = """\
 # each night
@@ -80,7 +80,7 @@ READERS: dict[str, tuple[str, Callable[[Path], Any]]] = {
 
 
 @pytest.mark.parametrize("name", READERS)
-def test_a_file_says_the_same_however_it_was_saved(name: str, tmp_path: Path) -> None:
+def test_encoding_and_line_endings_do_not_change_the_content(name: str, tmp_path: Path) -> None:
     text, reader = READERS[name]
     path = tmp_path / "file"
     path.write_bytes(text.encode())
@@ -92,7 +92,7 @@ def test_a_file_says_the_same_however_it_was_saved(name: str, tmp_path: Path) ->
 
 
 @pytest.mark.parametrize("name", READERS)
-def test_a_file_in_a_code_page_is_refused_by_its_line(name: str, tmp_path: Path) -> None:
+def test_legacy_code_page_is_rejected_with_the_line(name: str, tmp_path: Path) -> None:
     text, reader = READERS[name]
     path = tmp_path / "file"
     last = '{"id":"Prüfung"}' if name == "faults" else "# Prüfung"
@@ -104,7 +104,7 @@ def test_a_file_in_a_code_page_is_refused_by_its_line(name: str, tmp_path: Path)
     assert "UTF-8" in str(caught.value)
 
 
-def test_a_schedule_may_be_an_array(tmp_path: Path) -> None:
+def test_schedule_can_be_a_json_array(tmp_path: Path) -> None:
     path = tmp_path / "file"
     path.write_text('[{"time_ns":3.0,"f":"stop-kill"},{"time_ns":"1","f":"start-kill"}]')
     assert [(fault.time_ns, fault.f) for fault in schedule(path)] == [
@@ -112,5 +112,5 @@ def test_a_schedule_may_be_an_array(tmp_path: Path) -> None:
         (3, "stop-kill"),
     ]
     path.write_text('[{"time_ns":3,"f":"stop-kill"},{"time_ns":1,"f":"kill"}]')
-    with pytest.raises(RequestError, match=r"\(fault 2\): f 'kill'"):
+    with pytest.raises(RequestError, match=r"\(fault 2\): got f='kill'"):
         schedule(path)

@@ -1,4 +1,4 @@
-"""``splitbrain trends``, on runs that CI made of two commits."""
+"""``splitbrain trends`` on CI runs of two commits."""
 
 from __future__ import annotations
 
@@ -25,8 +25,8 @@ def store(tmp_path: Path) -> Path:
     return tmp_path / "store"
 
 
-def test_the_first_bad_run_and_its_commit(invoke, store: Path):
-    result = invoke("trends", "register", "--store", store)
+def test_first_bad_run_and_its_commit_are_shown(invoke, store: Path):
+    result = invoke("trends", "register", "--results-dir", store)
     assert result.exit_code == 0, result.stderr
     assert (
         "register on minitikv, local, kill, 5 nodes, 10 workers, 100/s, 60 s: 3 runs"
@@ -36,25 +36,25 @@ def test_the_first_bad_run_and_its_commit(invoke, store: Path):
     assert "good until 9be01d7c44" in result.stdout
 
 
-def test_a_longer_run_is_no_part_of_the_series(invoke, store: Path):
+def test_run_with_a_different_time_limit_forms_its_own_series(invoke, store: Path):
     longer = TestSpec(workload="register", nemesis=("kill",), time_limit_s=600.0)
     write_result(create_run(store, longer), Result(verdict="valid", summary="a summary"))
-    lines = invoke("trends", "register", "--store", store).stdout.splitlines()
+    lines = invoke("trends", "register", "--results-dir", store).stdout.splitlines()
     assert [line.rpartition(", ")[2] for line in lines if line.startswith("register")] == [
         "600 s: 1 run",
         "60 s: 3 runs",
     ]
 
 
-def test_the_same_for_programs(invoke, store: Path):
-    row = json.loads(invoke("trends", "register", "--store", store, "--json").stdout)
+def test_json_output_matches_the_schema(invoke, store: Path):
+    row = json.loads(invoke("trends", "register", "--results-dir", store, "--json").stdout)
     Draft202012Validator(load("trends")).validate(row)
     (series,) = row["series"]
     assert series["trouble"]["first"]["commit"] == "3f2a1c07d2bb"
 
 
-def test_an_unknown_name_is_refused_with_those_that_there_are(invoke, store: Path):
-    result = invoke("trends", "registre", "--store", store)
+def test_unknown_name_error_lists_the_existing_names(invoke, store: Path):
+    result = invoke("trends", "registre", "--results-dir", store)
     assert result.exit_code == 2
     assert "it has register" in result.stderr
-    assert invoke("trends", "register", "--store", store / "none").exit_code == 2
+    assert invoke("trends", "register", "--results-dir", store / "none").exit_code == 2

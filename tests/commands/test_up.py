@@ -1,4 +1,4 @@
-"""``splitbrain up`` as a user runs it: a process with addresses on stdout, a client, and its end."""
+"""``splitbrain up`` as a subprocess: its addresses, connecting a client, and shutting down."""
 
 from __future__ import annotations
 
@@ -24,16 +24,16 @@ pytestmark = pytest.mark.processes
 
 
 def is_node_of_run(pid: int, label: str) -> bool:
-    """Whether a process is a node of that run, and not its keeper."""
+    """Return whether a process is a node of the run, as opposed to its keeper process."""
     environment = procfs.environment_of(pid)
     return environment.get(procfs.LABEL) == label and KEEPER_CGROUP not in environment
 
 
 class Cluster:
-    """A running ``splitbrain up``, and what it has printed."""
+    """A running ``splitbrain up`` and its output."""
 
-    def __init__(self, tool: Any, *words: object) -> None:
-        self.child: subprocess.Popen[str] = tool.start("up", "--json", *words)
+    def __init__(self, tool: Any, *args: object) -> None:
+        self.child: subprocess.Popen[str] = tool.start("up", "--json", *args)
         assert self.child.stdout is not None
         line = self.child.stdout.readline()
         assert line, self.child.communicate()[1]
@@ -44,7 +44,7 @@ class Cluster:
 
     @property
     def nodes(self) -> list[int]:
-        """Pids of the running nodes."""
+        """The PIDs of the running nodes."""
         return [
             process.pid
             for process in procfs.processes()
@@ -57,14 +57,14 @@ class Cluster:
         return self.child.returncode, err
 
     def is_gone(self) -> bool:
-        """Whether no process, no link and no file is left."""
+        """Return whether all processes, journal links and files are gone."""
         directory = Path(self.served["directory"])
         return not (
             self.nodes or self._links() or (directory.exists() and list(directory.iterdir()))
         )
 
     def use(self, value: bytes | None = None) -> bytes | None:
-        """Put ``value``, if given, and read the key, through the printed addresses."""
+        """Connect to the printed addresses, write ``value`` if given, and read the key."""
         return asyncio.run(self._use(value))
 
     async def _use(self, value: bytes | None) -> bytes | None:
@@ -87,26 +87,26 @@ def free_port() -> int:
 
 @pytest.fixture
 def up(tool: Any) -> Iterator[Callable[..., Cluster]]:
-    yield lambda *words: Cluster(tool, *words)
+    yield lambda *args: Cluster(tool, *args)
     for child in tool.started:
         child.kill()
         child.wait()
     heal(str(tool.state))
 
 
-def test_a_client_commits_and_ctrl_c_leaves_nothing(up: Any) -> None:
+def test_client_can_commit_and_ctrl_c_leaves_nothing_behind(up: Any) -> None:
     cluster = up()
     assert (len(cluster.served["pd"]), len(cluster.served["stores"])) == (3, 3)
     assert len(cluster.nodes) == 6
     assert cluster.use(b"1") == b"1"
     cluster.child.send_signal(signal.SIGINT)
-    time.sleep(0.1)  # in the middle of its end, where a second signal must not disturb
+    time.sleep(0.1)  # a second signal during shutdown must be harmless
     assert cluster.end(signal.SIGINT) == (0, "")
     assert not Path(cluster.served["directory"]).exists()
     assert cluster.is_gone()
 
 
-def test_a_killed_tool_is_healed(up: Any, tool: Any) -> None:
+def test_killed_cluster_is_healed(up: Any, tool: Any) -> None:
     cluster = up("--mode", "raw", "--pds", "1")
     assert len(cluster.served["pd"]) == 1
     assert cluster.use(b"1") == b"1"
@@ -116,29 +116,29 @@ def test_a_killed_tool_is_healed(up: Any, tool: Any) -> None:
     assert cluster.is_gone()
 
 
-def test_a_directory_is_locked_kept_and_taken_up_again(
+def test_data_directory_is_locked_kept_and_resumed(
     up: Any, tool: Any, one_line: Callable[[Any], str]
 ) -> None:
-    words = ("--stores", "1", "--pds", "1", "--pd", "beside", "--dir", "mine")
-    cluster = up(*words)
+    args = ("--stores", "1", "--pds", "1", "--pd", "beside", "--dir", "mine")
+    cluster = up(*args)
     assert cluster.use(b"1") == b"1"
-    second = tool.call("up", *words)
+    second = tool.call("up", *args)
     assert (second.returncode, second.stdout) == (4, "")
     assert "in use by another splitbrain up" in one_line(second)
     assert cluster.end(signal.SIGTERM) == (0, "")
     assert not cluster.nodes
     remaining_files = sorted(os.listdir(tool.directory / "mine"))
     assert remaining_files == ["config", "data", "events", "lock", "logs", "up.json"]
-    raw_cluster = tool.call("up", "--mode", "raw", *words)
+    raw_cluster = tool.call("up", "--mode", "raw", *args)
     assert raw_cluster.returncode == 2
     assert "--mode txn --stores 1 --pds 1 --pd beside" in one_line(raw_cluster)
-    restarted = up(*words, "--port-base", port := free_port())
+    restarted = up(*args, "--port-base", port := free_port())
     assert restarted.served["pd"] == [f"127.0.0.1:{port}"]
     assert restarted.use() == b"1"
     assert restarted.end(signal.SIGINT) == (0, "")
 
 
-def test_a_taken_port_is_told(tool: Any, one_line: Callable[[Any], str]) -> None:
+def test_port_in_use_is_reported(tool: Any, one_line: Callable[[Any], str]) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
         completed = tool.call("up", "--port-base", port - 1)
@@ -147,7 +147,7 @@ def test_a_taken_port_is_told(tool: Any, one_line: Callable[[Any], str]) -> None
     assert not tool.links()
 
 
-def test_lines_tell_of_leaders_and_of_a_node_that_ends(tool: Any, up: Any) -> None:
+def test_status_lines_show_leaders_and_node_exits(tool: Any, up: Any) -> None:
     child = tool.start("up", "--stores", "1", "--pds", "1", "--pd", "beside")
     lines = [child.stdout.readline() for _ in range(5)]
     assert lines[0].startswith("PD       127.0.0.1:")
@@ -164,23 +164,23 @@ def test_lines_tell_of_leaders_and_of_a_node_that_ends(tool: Any, up: Any) -> No
 
 
 @pytest.mark.parametrize(
-    ("words", "code", "says"),
+    ("args", "code", "message"),
     [
         (("--stores", "2", "--pd", "beside"), 2, "--pds 3 needs at least as many --stores"),
         (("--on", "docker"), 4, "not nodes on 'docker'"),
         (("--pds", "2"), 2, "'2' is not one of '1', '3'"),
     ],
 )
-def test_what_cannot_be_is_one_line(
-    words: tuple[str, ...], code: int, says: str, invoke: Any, one_line: Callable[[Any], str]
+def test_invalid_settings_are_reported_in_one_line(
+    args: tuple[str, ...], code: int, message: str, invoke: Any, one_line: Callable[[Any], str]
 ) -> None:
-    result = invoke("up", *words)
+    result = invoke("up", *args)
     assert result.exit_code == code
-    assert says in one_line(result)
+    assert message in one_line(result)
 
 
-def test_a_directory_of_the_first_release_goes_on(tool: Any, tmp_path: Path) -> None:
-    """Version 0.1.0 has written it: three stores, three members, the keys k000 to k049."""
+def test_data_directory_of_the_first_release_can_be_resumed(tool: Any, tmp_path: Path) -> None:
+    """The archive is from version 0.1.0, with three stores, three PD members and keys k000 to k049."""
     stored = Path(__file__).with_name("up_format_1.tar.gz")
     subprocess.run(["tar", "-xzf", stored, "-C", tmp_path], check=True)
     cluster = Cluster(tool, "--dir", tmp_path)

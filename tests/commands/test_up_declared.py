@@ -1,4 +1,4 @@
-"""``splitbrain up --spec``: processes of this machine, kept as a file declares them."""
+"""``splitbrain up --spec``, which keeps local processes in the state that a file declares."""
 
 from __future__ import annotations
 
@@ -20,12 +20,14 @@ pytestmark = pytest.mark.processes
 
 
 def processes(cluster: Cluster, store: str) -> list[int]:
-    """Pids of the running processes of a store."""
+    """Return the PIDs of a store's running processes."""
     nodes = {pid: procfs.environment_of(pid).get("SPLITBRAIN_NODE") for pid in cluster.nodes}
     return [pid for pid, node in nodes.items() if node == store]
 
 
-def test_a_cluster_follows_its_file_and_replaces_what_dies(tool: Any, tmp_path: Path) -> None:
+def test_cluster_follows_its_spec_file_and_restarts_dead_nodes(
+    tool: Any, tmp_path: Path
+) -> None:
     spec, directory = tmp_path / "cluster.toml", tmp_path / "mine"
     fixed_settings = "replicas = 1\nplacement_drivers = 1\n"
     spec.write_text(f"stores = 1\n{fixed_settings}")
@@ -38,13 +40,15 @@ def test_a_cluster_follows_its_file_and_replaces_what_dies(tool: Any, tmp_path: 
         assert cluster.use(b"1") == b"1"
         [pid] = processes(cluster, "n1")
         os.kill(pid, signal.SIGKILL)
-        wait_for(lambda: processes(cluster, "n1") not in ([], [pid]), "n1 runs again")
+        wait_for(lambda: processes(cluster, "n1") not in ([], [pid]), "n1 to restart")
         spec.write_text(f"stores = 2\n{fixed_settings}")
-        wait_for(lambda: stores() == ["n1", "n2"], "n2 is there")
+        wait_for(lambda: stores() == ["n1", "n2"], "n2 to be added")
         spec.write_text("stores = 1\nreplicas = 3\n")
         time.sleep(1)
         spec.write_text(f"stores = 1\n{fixed_settings}")
-        wait_for(lambda: stores() == ["n1"] and not processes(cluster, "n2"), "n2 is gone")
+        wait_for(
+            lambda: stores() == ["n1"] and not processes(cluster, "n2"), "n2 to be removed"
+        )
         assert cluster.use() == b"1"
         code, steps = cluster.end(signal.SIGTERM)
     finally:
@@ -52,7 +56,7 @@ def test_a_cluster_follows_its_file_and_replaces_what_dies(tool: Any, tmp_path: 
         heal(str(tool.state))
     assert code == 0
     for line in (
-        "n1 ended: signal SIGKILL",
+        "n1 exited: signal SIGKILL",
         "restart n1: its process ended 2",
         "add store n2: 1 of 2 stores are there",
         "cluster.toml:2: replicas: 3 replicas need 3 stores or more, and stores is 1",
@@ -63,17 +67,17 @@ def test_a_cluster_follows_its_file_and_replaces_what_dies(tool: Any, tmp_path: 
     dry_run = tool.call("up", "--spec", spec, "--dir", directory, "--dry-run")
     assert (dry_run.returncode, dry_run.stdout) == (
         0,
-        "nothing to do: the cluster is as specified\n",
+        "nothing to do: the cluster already matches the spec\n",
     )
 
 
-def test_steps_are_printed_before_anything_is_started(tool: Any, tmp_path: Path) -> None:
+def test_dry_run_prints_the_steps(tool: Any, tmp_path: Path) -> None:
     spec = tmp_path / "cluster.toml"
     spec.write_text('stores = 3\nsites = ["north", "south"]\n')
     steps = tool.call("up", "--spec", spec, "--dry-run").stdout.splitlines()
     assert steps[1] == "  2  add store n2 at south: 1 of 3 stores are there"
     assert len(steps) == 3
     spec.write_text("stores = 2\n")
-    refused = tool.call("up", "--spec", spec)
-    assert refused.returncode == 2
-    assert "cluster.toml:1: replicas: 3 replicas need 3 stores or more" in refused.stderr
+    rejected = tool.call("up", "--spec", spec)
+    assert rejected.returncode == 2
+    assert "cluster.toml:1: replicas: 3 replicas need 3 stores or more" in rejected.stderr

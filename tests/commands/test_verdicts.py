@@ -1,8 +1,9 @@
-"""``splitbrain run`` in simulation, from the command line to verdicts, reasons and exit codes."""
+"""Simulated ``splitbrain run`` from end to end: verdicts, reasons and exit codes."""
 
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Callable
 from pathlib import Path
 
@@ -26,20 +27,22 @@ KEYS = {
 }
 
 
-def run(invoke: Invoke, words: str, workload: str = "register") -> Result:
-    result = invoke("run", workload, "--on", "sim", *words.split())
+def run(invoke: Invoke, args: str, workload: str = "register") -> Result:
+    result = invoke("run", workload, "--on", "sim", *args.split())
     assert "Traceback" not in result.stderr, result.stderr
     return result
 
 
-def test_a_valid_run_exits_0_and_leaves_all_its_files(invoke: Invoke, tmp_path: Path) -> None:
+def test_valid_run_exits_with_0_and_writes_all_its_files(
+    invoke: Invoke, tmp_path: Path
+) -> None:
     result = run(invoke, "--time-limit 4 --nemesis partition --nemesis-interval 1 --seed 3")
     assert result.exit_code == 0
-    first, sentence, counts, server, run_line, report_line = result.stdout.splitlines()
+    first, sentence, *_, totals, server, run_line, report_line = result.stdout.splitlines()
     assert server.startswith("server  minitikv ")
     assert "faults: partition, seed 3" in first
     assert sentence.startswith("VALID: ")
-    assert "operations in" in counts
+    assert re.fullmatch(r"[\d,]+ operations \(.* seed 3\)", totals)
     directory = tmp_path / run_line.split()[-1]
     assert (tmp_path / report_line.split()[-1]).read_text().startswith("<!doctype html>")
     assert (tmp_path / "store" / "latest").resolve() == directory
@@ -47,7 +50,9 @@ def test_a_valid_run_exits_0_and_leaves_all_its_files(invoke: Invoke, tmp_path: 
         assert (directory / name).stat().st_size > 0, name
 
 
-def test_a_scheduled_fault_that_never_came_is_unknown(invoke: Invoke, tmp_path: Path) -> None:
+def test_scheduled_fault_that_was_never_injected_gives_unknown(
+    invoke: Invoke, tmp_path: Path
+) -> None:
     schedule = tmp_path / "late.jsonl"
     line = '{"time_ns":%d000000000,"f":"start-kill","targets":["n1"],"id":"k"}\n'
     for second, code in ((1, 0), (9, 3)):
@@ -57,20 +62,22 @@ def test_a_scheduled_fault_that_never_came_is_unknown(invoke: Invoke, tmp_path: 
     assert "no effect: the scheduled fault kill never came" in result.stdout
 
 
-def test_an_invalid_run_exits_1_and_says_how_to_see_it_again(invoke: Invoke) -> None:
-    words = (
+def test_invalid_run_exits_with_1_and_prints_a_repeat_command(invoke: Invoke) -> None:
+    args = (
         "--time-limit 5 --nemesis partition --nemesis-interval 1 --bug ack-on-append --seed 2"
     )
-    result = run(invoke, words)
+    result = run(invoke, args)
     assert result.exit_code == 1
     lines = result.stdout.splitlines()
-    assert lines[1].startswith("INVALID: a lost write")
-    assert lines[-1].startswith("again   splitbrain run register ")
+    assert lines[1].startswith("INVALID: lost write on key ")
+    assert lines[-1].startswith("repeat  splitbrain run register ")
     repeated = invoke(*lines[-1].split()[2:], "--json")
     assert (repeated.exit_code, repeated.stderr) == (1, "")
     row = json.loads(repeated.stdout)
     assert set(row) >= KEYS
     assert row["summary"] == lines[1], "the same seed gives the same anomaly"
+    assert row["details"] == lines[2:-4]
+    assert f" {row['ops']:,} operations " in row["details"][-1]
     assert (row["verdict"], row["seed"], row["ops"] > 300) == ("invalid", 2, True)
     assert {"kind", "explanation", "ops"} <= set(row["anomalies"][0])
     assert row["faults"]["partition"]["effective"] >= 1
@@ -78,20 +85,20 @@ def test_an_invalid_run_exits_1_and_says_how_to_see_it_again(invoke: Invoke) -> 
 
 
 @pytest.mark.parametrize(
-    ("words", "reason"),
+    ("args", "reason"),
     [
         ("-o read-share=1", "vacuous"),
         ("-o op-timeout=0.001 -o recovery-seconds=1", "vacuous"),
-        ("-o answered-share=1 -o op-timeout=0.016", "refused"),
+        ("-o min-response-fraction=1 -o op-timeout=0.016", "refused"),
         ("--nemesis kill --nemesis-interval 100", "no-effect"),
         ("-o recovery-seconds=0", "no-progress"),
         ("-o check-seconds=0", "budget"),
     ],
 )
-def test_an_unknown_run_exits_3_with_its_reason(
-    words: str, reason: str, invoke: Invoke, tmp_path: Path
+def test_unknown_run_exits_with_3_and_gives_its_reason(
+    args: str, reason: str, invoke: Invoke, tmp_path: Path
 ) -> None:
-    result = run(invoke, f"--time-limit 3 --seed 1 --json {words}")
+    result = run(invoke, f"--time-limit 3 --seed 1 --json {args}")
     assert result.exit_code == 3
     row = json.loads(result.stdout)
     assert (row["verdict"], row["reason"]) == ("unknown", reason)
@@ -118,9 +125,7 @@ WORKLOADS = {"mine": mine}
 """
 
 
-def test_a_plugin_adds_a_workload_that_runs_and_is_judged_again(
-    invoke: Invoke, tmp_path: Path
-) -> None:
+def test_plugin_workload_can_be_run_and_rechecked(invoke: Invoke, tmp_path: Path) -> None:
     (tmp_path / "mine.py").write_text(PLUGIN.replace("{CHECKERS}", "register(spec).checkers"))
     result = run(invoke, "--time-limit 2 --seed 1 --load mine.py", "mine")
     assert result.exit_code == 0, result.output
@@ -128,13 +133,13 @@ def test_a_plugin_adds_a_workload_that_runs_and_is_judged_again(
     result_without_plugin = invoke("check", "store/latest")
     assert result_without_plugin.exit_code == 2
     assert (
-        "'mine' came from a plug-in; give it again: --load mine.py"
+        "'mine', which is defined by a plugin; load it with --load mine.py"
         in result_without_plugin.stderr
     )
     assert invoke("check", "store/latest", "--load", "mine.py").exit_code == 0
 
 
-def test_a_checker_that_crashes_is_unknown_with_its_traceback(
+def test_crashing_checker_gives_unknown_with_its_traceback(
     invoke: Invoke, tmp_path: Path
 ) -> None:
     (tmp_path / "mine.py").write_text(PLUGIN.replace("{CHECKERS}", "{'broken': Broken()}"))
@@ -152,24 +157,24 @@ class Nonsense:
 """
 
 
-def test_a_checker_that_returns_nonsense_is_told_and_the_history_kept(
+def test_invalid_checker_result_is_reported_and_the_history_is_kept(
     invoke: Invoke, tmp_path: Path
 ) -> None:
-    """Its verdict does not count: the error names it and lists all problems, and the exit code is 4."""
+    """The checker's verdict is ignored. The error names the checker and lists every problem."""
     text = PLUGIN.replace("{CHECKERS}", "{'theirs': Nonsense()}")
     (tmp_path / "mine.py").write_text(text + NONSENSE)
     result = run(invoke, "--time-limit 2 --seed 1 --load mine.py", "mine")
     assert result.exit_code == 4
     assert "Traceback" not in result.stderr
     for message in ("checker theirs, Nonsense (", "mine.py:", "invalid without an anomaly",
-                 "stats cannot be written", "the history so far is kept in"):  # fmt: skip
+                 "stats cannot be written", "the partial history was saved in"):  # fmt: skip
         assert message in result.stderr, result.stderr
     (directory,) = (tmp_path / "store" / "mine").iterdir()
     history = ["check", str(directory / "history.jsonl"), "--model", "register"]
     assert invoke(*history).exit_code == 0
 
 
-def test_over_many_runs_one_that_failed_does_not_hide_the_others(
+def test_error_in_one_run_does_not_stop_the_others(
     invoke: Invoke, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     from splitbrain.runner import run as module
@@ -185,7 +190,7 @@ def test_over_many_runs_one_that_failed_does_not_hide_the_others(
     completed = run(invoke, "--time-limit 2 --test-count 3 --seed 1")
     assert completed.exit_code == 4
     assert completed.stdout.splitlines()[-1] == "3 of 3 runs: 2 valid, 1 error"
-    assert "splitbrain: seed 2: unforeseen RecursionError at" in completed.stderr
+    assert "splitbrain: seed 2: unexpected RecursionError at" in completed.stderr
     row = json.loads(run(invoke, "--time-limit 2 --test-count 3 --seed 1 --json").stdout)
     assert row["verdict"] == "error"
     assert [result["verdict"] for result in row["results"]] == ["valid", "error", "valid"]
@@ -199,12 +204,15 @@ def test_a_fault_outside_the_model_is_announced(invoke: Invoke, tmp_path: Path) 
         "    fault_model = {}\n"
         "SYSTEMS = {'frail': Frail}\n"
     )
-    words = "--system frail --load frail.py --time-limit 4 --nemesis-interval 1 --seed 3"
-    result = run(invoke, f"{words} --nemesis partition,transfer")
-    assert "outside the fault model: partition: invalid is expected" in result.stdout
+    args = "--system frail --load frail.py --time-limit 4 --nemesis-interval 1 --seed 3"
+    result = run(invoke, f"{args} --nemesis partition,transfer")
+    assert (
+        "outside the system's fault model: partition; an invalid verdict is expected"
+        in result.stdout
+    )
     report = (tmp_path / "store" / "latest" / "report.html").read_text()
     note = report.partition("Outside the fault model")[2].partition("</p>")[0]
     assert "partition" in note
-    assert "transfer" not in note, "it is the system's own work"
-    nothing = json.loads(run(invoke, f"{words} --nemesis all --dry-run").stdout)
-    assert nothing["nemesis"] == ["transfer"], "of what the model lacks all has nothing"
+    assert "transfer" not in note, "system-specific faults are part of every fault model"
+    nothing = json.loads(run(invoke, f"{args} --nemesis all --dry-run").stdout)
+    assert nothing["nemesis"] == ["transfer"], "all must omit faults outside the model"

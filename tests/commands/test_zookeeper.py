@@ -16,8 +16,8 @@ needs_zookeeper = pytest.mark.skipif(MISSING, reason="apt install zookeeper")
 
 @needs_zookeeper
 @pytest.mark.processes
-def test_every_operation_on_keys_is_linearizable_though_the_leader_dies(tool, tmp_path):
-    """One kill: ZooKeeper 3.8.0 loses writes if the next leader dies while a server catches up."""
+def test_key_operations_are_linearizable_when_the_leader_is_killed(tool, tmp_path):
+    """Kill only once, as ZooKeeper 3.8.0 loses writes if the next leader dies during a catch-up."""
     faults = tmp_path / "faults.jsonl"
     faults.write_text(
         '{"time_ns":1500000000,"f":"start-kill","targets":["leader"],"id":"kill-1"}\n'
@@ -26,7 +26,7 @@ def test_every_operation_on_keys_is_linearizable_though_the_leader_dies(tool, tm
     completed = tool.call(
         "run", "kv", "--system", "zookeeper", "--nodes", 3, "--faults", faults,
         "--time-limit", 5, "--seed", 1, "--json",
-        "--option", "op-timeout=2", "--option", "answered-share=0",
+        "--option", "op-timeout=2", "--option", "min-response-fraction=0",
         timeout_s=150,
     )  # fmt: skip
     result = json.loads(completed.stdout)
@@ -49,7 +49,7 @@ def test_a_plain_read_behind_a_partition_is_stale(tool):
     assert (completed.returncode, result["verdict"]) == (1, "invalid"), result["summary"]
 
 
-def test_a_missing_zookeeper_is_told_with_its_package(invoke, one_line, monkeypatch):
+def test_missing_zookeeper_error_names_its_package(invoke, one_line, monkeypatch):
     monkeypatch.setattr("splitbrain.systems.program.find_program", lambda name: None)
     result = invoke("run", "register", "--system", "zookeeper", "--nodes", 3)
     assert result.exit_code == 4

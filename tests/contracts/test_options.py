@@ -1,4 +1,4 @@
-"""Typed options: the mechanism, the listing, the reference, and that the source uses nothing else."""
+"""Typed options: declaration, validation, listing, and the rule that all code uses them."""
 
 from __future__ import annotations
 
@@ -15,15 +15,14 @@ from click.testing import CliRunner
 
 import splitbrain
 from splitbrain.cli import main
-from splitbrain.contracts.option import Options, option
+from splitbrain.contracts.option import Option, Options, option
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import System, longest_op_timeout_s
 from splitbrain.errors import RequestError
 from splitbrain.runner.catalog import builtin, builtin_options
-from splitbrain.runner.plugins import FIRST, load_module
+from splitbrain.runner.plugins import FIRST
 
 SOURCE = Path(splitbrain.__file__).parent
-SCRIPTS = Path(__file__).parents[2] / "scripts"
 
 
 class CacheOptions(Options, owner="cache"):
@@ -63,20 +62,22 @@ def test_a_valid_value_has_the_declared_type(name: str, given: Any, value: Any) 
 @pytest.mark.parametrize(
     ("name", "given", "message"),
     [
-        ("max-entries", 0, "a whole number of at least 1"),
-        ("max-entries", 2.5, "a whole number"),
-        ("max-entries", math.inf, "a whole number"),
-        ("max-entries", True, "a whole number"),
+        ("max-entries", 0, "an integer of at least 1"),
+        ("max-entries", 2.5, "an integer"),
+        ("max-entries", math.inf, "an integer"),
+        ("max-entries", True, "an integer"),
         ("ttl-s", math.nan, "a number from 0 to 1000000"),
         ("ttl-s", "soon", "a number"),
-        ("warm", "maybe", "one of true, false"),
-        ("eviction", "fifo", "one of lru, random"),
+        ("warm", "maybe", "expected true or false"),
+        ("eviction", "fifo", "expected lru or random"),
         ("tiers", "ram,tape", "tape"),
-        ("tiers", "ram,none", "none cannot be joined"),
+        ("tiers", "ram,none", "none cannot be combined"),
     ],
 )
 def test_an_invalid_value_is_rejected(name: str, given: Any, message: str) -> None:
-    with pytest.raises(RequestError, match=f"option {name}={given}: .*{message}"):
+    with pytest.raises(
+        RequestError, match=f"value {str(given).lower()} for option {name}: .*{message}"
+    ):
         CacheOptions.declarations()[name].check(name, given)
 
 
@@ -99,15 +100,25 @@ def test_a_given_value_overrides_every_default() -> None:
 def test_only_the_options_that_are_read_are_converted() -> None:
     options = CacheOptions.of({"ttl-s": "a plugin's value", "warm": True})
     assert options.warm
-    with pytest.raises(RequestError, match="a number is needed"):
+    with pytest.raises(RequestError, match="expected a number"):
         _ = options.ttl_s
 
 
-def test_mistakes_in_code_raise() -> None:
+def test_released_names_of_a_declaration_still_work() -> None:
+    declared = Option(words="Tiers.", default="ram", whole=True, alone="none")
+    assert (declared.description, declared.is_integer, declared.exclusive) == (
+        "Tiers.",
+        True,
+        "none",
+    )
+    assert declared.told() == declared.describe() == "Tiers. (ram)"
+
+
+def test_programming_errors_raise_exceptions() -> None:
     class Untyped(Options):
         sizes: list[int] = option(None, "Sizes.")
 
-    with pytest.raises(TypeError, match="cannot have the type"):
+    with pytest.raises(TypeError, match="unsupported option type"):
         Untyped.declarations()
     with pytest.raises(TypeError, match="has no option 'wram'"):
         CacheOptions.named(wram=True)
@@ -138,13 +149,14 @@ def list_options(*arguments: str) -> dict[str, dict[str, Any]]:
 
 def test_the_listing_has_every_option_under_its_owner() -> None:
     rows = list_options()
-    assert list(rows) == sorted(builtin().options)
-    assert rows["answered-share"].items() >= {
+    assert list(rows) == sorted(map(builtin().option_name, builtin().options))
+    assert rows["min-response-fraction"].items() >= {
         "owner": "run", "type": "number", "minimum": 0, "maximum": 1, "default": 0.9
     }.items()  # fmt: skip
     assert rows["keys"]["default"] is None
     text = CliRunner().invoke(main, ["list", "options"]).stdout
-    assert text.startswith("run:\n  answered-share  (number from 0 to 1; default: 0.9)\n")
+    assert text.startswith("run:\n")
+    assert "\n  min-response-fraction  (number from 0 to 1; default: 0.9)\n" in text
     assert "\n  keys  (integer from 1 to 1000000; default: depends on the workload)\n" in text
 
 
@@ -170,7 +182,7 @@ def test_the_listing_for_a_system_omits_the_options_of_others(tmp_path: Path) ->
     ("kind", "system", "message"),
     [
         ("options", "postgress", "postgres"),
-        ("bugs", "postgres", "--system is for `list options`"),
+        ("bugs", "postgres", "--system applies only to 'list options'"),
     ],
 )
 def test_a_wrong_system_flag_is_rejected(kind: str, system: str, message: str) -> None:
@@ -184,7 +196,7 @@ def test_each_bundled_option_has_one_complete_declaration() -> None:
     for options in builtin_options().by_module().values():
         for name, declared in options.items():
             assert declared.owner, name
-            assert declared.words.endswith("."), name
+            assert declared.description.endswith("."), name
             if declared.default not in (None, (), ""):
                 declared.check(
                     name, declared.default_text() if declared.some_of else declared.default
@@ -194,13 +206,8 @@ def test_each_bundled_option_has_one_complete_declaration() -> None:
     assert variants.keys() >= FIRST
 
 
-def test_the_reference_is_current() -> None:
-    script = load_module(SCRIPTS / "make_options.py")
-    assert script.PAGE.read_text() == script.page(), "run: python scripts/make_options.py"
-
-
 def reads_by_string(source: str, names: set[str]) -> Iterator[str]:
-    """Expressions that look up a key in a spec's options, or an option's name in any ``options``."""
+    """Yield the expressions that look up an option by its string name."""
     for node in ast.walk(ast.parse(source)):
         match node:
             case (

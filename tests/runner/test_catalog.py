@@ -1,4 +1,4 @@
-"""The catalogue of names, and plug-in files, whose mistakes are reported with file and line."""
+"""The catalog, and plugin files, whose errors are reported with the file and line."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def spec(**changes: object) -> TestSpec:
     return TestSpec(**{"workload": "register", "substrate": "sim", **changes})  # type: ignore[arg-type]
 
 
-def test_every_name_of_the_catalogue_can_be_made() -> None:
+def test_every_catalog_entry_can_be_created() -> None:
     for workload in CATALOG.workloads:
         for substrate in ("sim", "local", "docker"):  # ssh needs hosts
             for system in CATALOG.systems:
@@ -33,7 +33,7 @@ def test_every_name_of_the_catalogue_can_be_made() -> None:
                     "maelstrom",
                     "nats",
                     "zookeeper",
-                )  # they need programs
+                )  # these need external programs
                 if not is_offered(workload, system) or not runs_anywhere:
                     continue
                 test = resolve(
@@ -48,13 +48,13 @@ def test_every_name_of_the_catalogue_can_be_made() -> None:
 
 
 def is_offered(workload: str, system: str) -> bool:
-    """Whether the system supports the workload's vocabulary; if not, the refusal has to name it."""
+    """Return whether the system supports the workload. If not, check that the error says so."""
     needed_workload = catalogs.make_workload(spec(workload=workload), CATALOG)
     if {needed_workload.vocabulary, workload} & CATALOG.systems[system]().vocabularies:
         return True
     message = (
-        f"workload '{workload}' needs the vocabulary '{needed_workload.vocabulary}', "
-        f"which {system}"
+        f"{system} does not support the workload '{workload}', which needs "
+        f"'{needed_workload.vocabulary}' operations"
     )
     with pytest.raises(Unsupported, match=message) as caught:
         resolve(spec(workload=workload, system=system), CATALOG)
@@ -63,7 +63,7 @@ def is_offered(workload: str, system: str) -> bool:
 
 
 @pytest.mark.parametrize("name", sorted(catalogs.COMMON_CHECKERS))
-def test_a_workload_s_checker_is_not_silently_replaced_by_ours(name: str) -> None:
+def test_workload_cannot_use_a_reserved_checker_name(name: str) -> None:
     def make_workload(spec: TestSpec) -> Workload:
         workload = catalogs.make_workload(
             msgspec.structs.replace(spec, workload="register"), CATALOG
@@ -75,12 +75,14 @@ def test_a_workload_s_checker_is_not_silently_replaced_by_ours(name: str) -> Non
     catalog = msgspec.structs.replace(
         CATALOG, workloads={**CATALOG.workloads, "mine": make_workload}
     )
-    with pytest.raises(RequestError, match=f"a checker named '{name}' judges every run"):
+    with pytest.raises(
+        RequestError, match=f"a checker named '{name}', but that name is reserved"
+    ):
         resolve(spec(workload="mine"), catalog)
 
 
 @pytest.mark.parametrize("name", sorted(CATALOG.nemeses))
-def test_every_fault_can_be_asked_for_somewhere(name: str) -> None:
+def test_every_fault_is_supported_on_some_substrate(name: str) -> None:
     kinds = CATALOG.nemeses[name]
     if not kinds:  # an admin action of the system
         is_change_members = name == "change-members"
@@ -95,17 +97,17 @@ def test_every_fault_can_be_asked_for_somewhere(name: str) -> None:
         if kinds & CATALOG.substrates[substrate]().supports
     ]
     if not tests:
-        pytest.skip(f"{name} needs an engine for containers")
+        pytest.skip(f"{name} needs a Docker engine")
     assert all(kinds & test.faults for test in tests)
 
 
-def test_a_package_of_which_something_is_possible_runs_with_that() -> None:
+def test_partly_supported_nemesis_injects_its_supported_faults() -> None:
     test = resolve(spec(substrate="local", nemesis=("network",)), CATALOG)
     assert Fault.DELAY in test.faults
     assert Fault.LOSS not in test.faults
 
 
-def test_a_system_without_the_workloads_vocabulary_is_refused(tmp_path: Path) -> None:
+def test_system_without_the_workload_vocabulary_is_rejected(tmp_path: Path) -> None:
     path = tmp_path / "plug.py"
     path.write_text(
         "from splitbrain.systems.minitikv.system import Minitikv\n"
@@ -115,11 +117,13 @@ def test_a_system_without_the_workloads_vocabulary_is_refused(tmp_path: Path) ->
         "SYSTEMS = {'logs': Logs}\n"
     )
     catalog = catalogs.load([str(path)], CATALOG)
-    with pytest.raises(Unsupported, match="needs the vocabulary 'kv', which logs does not"):
+    with pytest.raises(
+        Unsupported, match="logs does not support the workload 'register', which needs 'kv'"
+    ):
         resolve(spec(system="logs"), catalog)
 
 
-def test_a_system_of_any_class_has_the_defaults_for_what_it_lacks() -> None:
+def test_duck_typed_system_gets_defaults_for_missing_attributes() -> None:
     class Shop:
         name, vocabularies, election_s, ports = "shop", frozenset({"kv"}), 2.0, ("peer",)
 
@@ -137,8 +141,8 @@ def test_a_system_of_any_class_has_the_defaults_for_what_it_lacks() -> None:
     assert not test.system.bound
 
 
-def test_an_option_that_came_later_gives_way_to_a_plugin_s_own(tmp_path: Path) -> None:
-    """Built-in code never uses the value of an option that a plug-in has replaced."""
+def test_plugin_option_overrides_a_newer_builtin_option(tmp_path: Path) -> None:
+    """Built-in code never uses the value of an option that a plugin has overridden."""
     later_options = sorted(CATALOG.options.keys() - FIRST)
     assert "level" in later_options
     file = tmp_path / "mine.py"
@@ -178,11 +182,11 @@ def test_an_option_that_came_later_gives_way_to_a_plugin_s_own(tmp_path: Path) -
     options_seen = catalog.workloads["mine"].__globals__["ASKED"]
     assert options_seen
     assert all(options.items() <= plugin_options.items() for plugin_options in options_seen)
-    with pytest.raises(RequestError, match="option retry=chatty"):
+    with pytest.raises(RequestError, match="invalid value chatty for option retry"):
         resolve(spec(options={"retry": "chatty"}), CATALOG)
 
 
-def test_a_plugin_adds_and_the_catalogue_stays_as_it_was(tmp_path: Path) -> None:
+def test_loading_a_plugin_does_not_modify_the_original_catalog(tmp_path: Path) -> None:
     path = tmp_path / "plug.py"
     path.write_text(
         "from splitbrain.workloads.register import register\n"
@@ -204,13 +208,13 @@ def test_a_plugin_adds_and_the_catalogue_stays_as_it_was(tmp_path: Path) -> None
         ("raise SystemExit(0)\n", 1, "SystemExit: 0"),
         ("x = 1\nWORKLOADS = ['mine']\n", 2, "WORKLOADS must be a mapping, not list"),
         ("\nSYSTEMS = {'mine': 3}\n", 2, "SYSTEMS['mine'] is not callable"),
-        ("WORKLOADS = {'a/../b': print}\n", 1, "'a/../b' is not a valid name"),
-        ("WORKLOADS = {'latest': print}\n", 1, "'latest' is not a valid name"),
-        ("WORKLOADS = {3: print}\n", 1, "3 is not a valid name"),
-        ("\nNEMESES = {'mine': print}\n", 2, "NEMESES['mine'] has no frozenset faults"),
+        ("WORKLOADS = {'a/../b': print}\n", 1, "invalid name 'a/../b' in WORKLOADS"),
+        ("WORKLOADS = {'latest': print}\n", 1, "invalid name 'latest' in WORKLOADS"),
+        ("WORKLOADS = {3: print}\n", 1, "invalid name 3 in WORKLOADS"),
+        ("\nNEMESES = {'mine': print}\n", 2, "NEMESES['mine'] is not a fault"),
     ],
 )
-def test_a_mistake_in_a_plugin_is_told_by_file_and_line(
+def test_plugin_error_names_the_file_and_line(
     text: str, line: int, message: str, tmp_path: Path
 ) -> None:
     path = tmp_path / "plug.py"
@@ -222,7 +226,7 @@ def test_a_mistake_in_a_plugin_is_told_by_file_and_line(
     assert caught.value.exit_code == 2
 
 
-def test_a_mistake_in_a_file_that_a_plugin_imports_is_told_at_the_import(
+def test_error_in_an_imported_file_is_reported_at_the_import(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (tmp_path / "wrong_helper.py").write_text("\n\nx = = 2\n")
@@ -233,25 +237,25 @@ def test_a_mistake_in_a_file_that_a_plugin_imports_is_told_at_the_import(
         catalogs.load([str(path)], CATALOG)
 
 
-def test_a_factory_that_fails_is_told_by_file_and_line(tmp_path: Path) -> None:
+def test_factory_error_names_the_file_and_line(tmp_path: Path) -> None:
     path = tmp_path / "plug.py"
     path.write_text(
         "def mine(spec):\n    return spec.no_such_thing\n\nWORKLOADS = {'mine': mine}\n"
     )
     catalog = catalogs.load([str(path)], CATALOG)
     with pytest.raises(
-        PluginError, match=r"plug.py:2: workload 'mine' cannot be made: Attribute"
+        PluginError, match=r"plug.py:2: cannot create workload 'mine': Attribute"
     ):
         resolve(spec(workload="mine", load=(str(path),)), catalog)
 
 
 @pytest.mark.parametrize("name", ["nowhere.py", "."])
-def test_a_plugin_file_that_is_not_there_is_told(name: str, tmp_path: Path) -> None:
-    with pytest.raises(PluginError, match="no such file; --load takes a Python file"):
+def test_missing_plugin_file_is_reported(name: str, tmp_path: Path) -> None:
+    with pytest.raises(PluginError, match="no such file; --load expects a Python file"):
         catalogs.load([str(tmp_path / name)], CATALOG)
 
 
-def test_a_plugin_file_that_is_not_python_is_told(tmp_path: Path) -> None:
+def test_non_python_plugin_file_is_reported(tmp_path: Path) -> None:
     path = tmp_path / "plug.txt"
     path.write_text("WORKLOADS = {}\n")
     with pytest.raises(PluginError, match="not a Python file"):

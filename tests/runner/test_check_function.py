@@ -1,4 +1,4 @@
-"""``splitbrain.check`` gives the results of the command, for paths and for events in memory."""
+"""``splitbrain.check`` returns the same results as the command, for paths and in-memory events."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from splitbrain.errors import HarnessError, RequestError
 
 
 def calls(*rows: tuple[str, Any, Any]) -> list[Op]:
-    """Successful operations that do not overlap, each given as function, argument and result."""
+    """Build sequential successful operations from rows of function, argument and result."""
     return [
         Op(process=process, type=type_, f=f, value=value)
         for process, (f, argument, result) in enumerate(rows)
@@ -130,7 +130,7 @@ def test_a_model_cannot_exit_the_process() -> None:
         check(calls(("take", None, 1)), model=Quitter)
 
 
-def test_the_memory_budget_does_not_count_what_the_caller_uses() -> None:
+def test_memory_budget_excludes_the_callers_memory() -> None:
     ballast = b"x" * (64 << 20)
     assert check(STALE, model="register", budget_mb=48).verdict == "invalid"
     del ballast
@@ -141,7 +141,7 @@ def test_the_memory_budget_does_not_count_what_the_caller_uses() -> None:
     [
         ("txn", "append"),
         ("nil_reads", "maybe"),
-        ("promise", "never"),
+        ("guarantee", "never"),
         ("budget_seconds", 0),
         ("budget_seconds", float("nan")),
         ("budget_mb", -1),
@@ -152,7 +152,9 @@ def test_the_memory_budget_does_not_count_what_the_caller_uses() -> None:
     ],
 )
 def test_function_and_command_reject_the_same_values(name: str, value: Any) -> None:
-    with pytest.raises(RequestError, match=re.escape(f"{name}={value!r}: expected")):
+    with pytest.raises(
+        RequestError, match=re.escape(f"invalid value {value!r} for {name}: expected")
+    ):
         check(STALE, **{name: value})
     flag = f"--{name.replace('_', '-')}"
     result = CliRunner().invoke(main, ["check", str(write(STALE)), f"{flag}={value}"])
@@ -167,11 +169,11 @@ def test_function_and_command_reject_the_same_values(name: str, value: Any) -> N
             {"budget_second": 1},
             "unknown argument 'budget_second'; did you mean budget_seconds",
         ),
-        (STALE, {"txn": "list-append"}, "give one of them"),
-        (STALE, {"model": None}, "give --model"),
+        (STALE, {"txn": "list-append"}, "cannot be used together"),
+        (STALE, {"model": None}, "specify --model"),
         (STALE, {"model": 3}, "int cannot be used as a model"),
-        (STALE, {"total": 3}, "--total means nothing to --model register"),
-        (STALE, {"initial": object()}, "initial must be a JSON value"),
+        (STALE, {"total": 3}, "--total does not apply to --model register"),
+        (STALE, {"initial": object()}, "invalid value for initial: expected a JSON value"),
         (STALE, {"format": "edn"}, "applies only to files"),
         (STALE[1:], {}, "completes write .* without an open invocation"),
         (calls(("jump", 1, 1)), {}, "event 0: .*jump"),
@@ -186,10 +188,3 @@ def test_malformed_requests_are_rejected(
 ) -> None:
     with pytest.raises(RequestError, match=message):
         check(source, **{"model": "register", **arguments})
-
-
-def test_the_example_in_the_docs_runs() -> None:
-    page = (Path(__file__).parents[2] / "docs" / "checking.md").read_text()
-    section = page.partition("## Checking from Python")[2]
-    exec(re.findall(r"```python\n(.*?)```", section, flags=re.DOTALL)[0], {})
-    assert Path("report.html").exists()

@@ -1,4 +1,4 @@
-"""Logs of clients whose clocks are too coarse to order events, compared with all possible orders."""
+"""Histories with clocks too coarse to order all events, checked against a brute-force search."""
 
 from __future__ import annotations
 
@@ -19,41 +19,41 @@ Event = dict[str, Any]
 
 
 def value_after_write(model: str, old_value: Any, value: int) -> Any:
-    """The value of a key after a write or an append."""
+    """Return the value of a key after a write or an append."""
     return (*(old_value or ()), value) if model == "list-append" else value
 
 
 def logs_of(random: Random, model: str, keys: str, tick: int) -> list[list[Event]]:
-    """The events of three clients, with a clock that advances once in ``tick`` steps."""
+    """Generate the events of three clients, with a clock that advances every ``tick`` steps."""
     logs: list[list[Event]] = [[], [], []]
     store: dict[str, Any] = {}
-    answers: list[Event | None] = [None] * 3
+    responses: list[Event | None] = [None] * 3
     now = 0
     while any(len(log) < 6 for log in logs):
         now += 1
         client = random.choice([n for n, log in enumerate(logs) if len(log) < 6])
-        log, answer = logs[client], answers[client]
+        log, response = logs[client], responses[client]
         if len(log) % 2 == 0:
             f, key = random.choice(("read", "write")), random.choice(keys)
             value = random.randrange(1, 4) if model == "kv" else now
             event = {"process": client, "type": "invoke", "f": f, "key": key}
             log.append({**event, "value": value if f == "write" else None, "time": now // tick})
-        elif answer is None:
-            answer = answers[client] = {**log[-1], "type": "ok"}
-            if answer["f"] == "write":
-                store[answer["key"]] = value_after_write(
-                    model, store.get(answer["key"]), answer["value"]
+        elif response is None:
+            response = responses[client] = {**log[-1], "type": "ok"}
+            if response["f"] == "write":
+                store[response["key"]] = value_after_write(
+                    model, store.get(response["key"]), response["value"]
                 )
             else:
-                answer["value"] = store.get(answer["key"])
+                response["value"] = store.get(response["key"])
         else:
-            log.append({**answer, "time": now // tick})
-            answers[client] = None
+            log.append({**response, "time": now // tick})
+            responses[client] = None
     return logs
 
 
 def can_have_happened(model: str, logs: list[list[Event]]) -> bool:
-    """Whether some order of events and effects explains the logs."""
+    """Return whether some order of events and effects explains the logs."""
 
     @cache
     def can_finish(
@@ -95,7 +95,7 @@ def line_of(model: str, event: Event) -> str:
 
 
 def files_of(random: Random, model: str, logs: list[list[Event]]) -> Iterator[str]:
-    """Concatenates the logs in two random orders, and merges them by time."""
+    """Yield the logs concatenated in two random orders, and then merged by time."""
     for _ in range(2):
         random.shuffle(logs)
         yield "".join(line_of(model, event) for log in logs for event in log)
@@ -125,4 +125,4 @@ def test_a_verdict_holds_for_every_order_that_the_clock_allows(
             counts[verdict] += 1
             assert verdict in (expected, "unknown"), text
     assert min(counts["valid"], counts["invalid"]) > 5
-    assert counts["unknown"] <= 3, "only where keys have to be looked at together"
+    assert counts["unknown"] <= 3, "unknown is allowed only when the order couples several keys"

@@ -1,4 +1,4 @@
-"""A test of another system loads neither minitikv nor gRPC."""
+"""Testing a system other than minitikv imports neither minitikv nor gRPC."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ main()
 
 
 def splitbrain(command: str, cwd: Path) -> tuple[str, list[str]]:
-    """The output of a command, and the unwanted modules that it has loaded."""
+    """Run a command, and return its output and the unwanted modules that it imported."""
     done = subprocess.run(
         [sys.executable, "-c", PROGRAM, *command.split()],
         cwd=cwd,
@@ -52,7 +52,7 @@ def postgres() -> None:
 
 @pytest.mark.processes
 @pytest.mark.usefixtures("postgres")
-def test_a_run_of_postgres_and_its_check(tmp_path: Path) -> None:
+def test_postgres_run_check_and_report_do_not_import_minitikv(tmp_path: Path) -> None:
     output, unwanted = splitbrain(
         "run append --system postgres --nodes 1 --nemesis all --nemesis-interval 1 --time-limit 4 "
         "--seed 1 --option isolation=serializable --option synchronous-commit=on",
@@ -68,7 +68,7 @@ def test_a_run_of_postgres_and_its_check(tmp_path: Path) -> None:
 
 @pytest.mark.skipif(shutil.which("redis-server") is None, reason="apt install redis-server")
 @pytest.mark.parametrize("workload", ["register", "bank", "queue"])
-def test_a_dry_run_of_redis(workload: str, tmp_path: Path) -> None:
+def test_redis_dry_run_does_not_import_minitikv(workload: str, tmp_path: Path) -> None:
     output, unwanted = splitbrain(
         f"run {workload} --system redis --nodes 3 --nemesis all -o appendfsync=always --dry-run",
         tmp_path,
@@ -76,7 +76,7 @@ def test_a_dry_run_of_redis(workload: str, tmp_path: Path) -> None:
     assert ("splitbrain: " in output, unwanted) == (False, []), output
 
 
-def test_a_run_of_a_plugin_with_its_own_options(tmp_path: Path) -> None:
+def test_plugin_run_with_its_own_options_does_not_import_minitikv(tmp_path: Path) -> None:
     shutil.copy(PLUGIN, tmp_path)
     output, unwanted = splitbrain(
         f"run bidding --load {PLUGIN.name} --system auction --on sim --nodes 1 --time-limit 3 "
@@ -87,13 +87,13 @@ def test_a_run_of_a_plugin_with_its_own_options(tmp_path: Path) -> None:
     assert unwanted == []
 
 
-def test_an_unknown_name_is_compared_with_those_of_all_systems(tmp_path: Path) -> None:
+def test_unknown_option_is_matched_against_all_systems(tmp_path: Path) -> None:
     output, unwanted = splitbrain("run register --system postgres -o split-key=3", tmp_path)
     assert "split-keys" in output
     assert "splitbrain.systems.minitikv" in unwanted
 
 
-def test_a_plugin_keeps_its_values_for_an_option_of_the_first_release(tmp_path: Path) -> None:
+def test_plugin_can_redefine_the_values_of_a_first_release_option(tmp_path: Path) -> None:
     plugin = tmp_path / "mine.py"
     plugin.write_text(
         PLUGIN.read_text() + "OPTIONS = {'replicas': 'Names.', 'port': 'A name.'}\n"

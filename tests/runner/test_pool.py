@@ -47,7 +47,7 @@ def test_a_worker_that_dies_loses_only_its_own_task():
 
 
 @pytest.mark.parametrize("reason", ["died while idle", "too large"])
-def test_an_unfit_worker_is_replaced(reason, monkeypatch):
+def test_dead_or_oversized_worker_is_replaced(reason, monkeypatch):
     if reason == "too large":
         monkeypatch.setattr(pools, "_BYTES_MAX", 1)
     with WorkerPool[int](1) as pool:

@@ -1,4 +1,4 @@
-"""``splitbrain.run``: a test from Python, with the settings of the command line."""
+"""``splitbrain.run``, which runs a test from Python with the settings of the command line."""
 
 import asyncio
 import gc
@@ -21,15 +21,24 @@ BUGGY = {
 }  # fmt: skip
 
 
-def test_the_command_line_makes_the_same_run(tmp_path):
+def test_function_and_command_produce_the_same_run(tmp_path):
     command = "run register --on sim --nemesis all --time-limit 3 --seed 5 --check none --json"
     completed = subprocess.run(
-        [sys.executable, "-m", "splitbrain", *command.split(), "--store", tmp_path / "cli"],
+        [
+            sys.executable,
+            "-m",
+            "splitbrain",
+            *command.split(),
+            "--results-dir",
+            tmp_path / "cli",
+        ],
         capture_output=True,
         check=False,
     )
     row = json.loads(completed.stdout)
-    result = run("register", nemesis="all", checks="none", store=tmp_path / "python", **SHORT)
+    result = run(
+        "register", nemesis="all", checks="none", results_dir=tmp_path / "python", **SHORT
+    )
     assert (result.verdict, result.exit_code) == (row["verdict"], completed.returncode)
     for name in ("spec.json", "history.jsonl"):
         assert (result.directory / name).read_bytes() == (
@@ -37,22 +46,23 @@ def test_the_command_line_makes_the_same_run(tmp_path):
         ).read_bytes()
 
 
-def test_a_run_in_memory_has_the_same_result_and_leaves_no_trace(tmp_path, monkeypatch, capfd):
+def test_in_memory_run_has_the_same_result_and_no_side_effects(tmp_path, monkeypatch, capfd):
     monkeypatch.chdir(tmp_path)
     handler = signal.getsignal(signal.SIGINT)
-    in_memory = run("register", store=None, **BUGGY)
+    in_memory = run("register", results_dir=None, **BUGGY)
     assert (in_memory.directory, in_memory.report, list(tmp_path.iterdir())) == (None, None, [])
     stored = run("register", **BUGGY)
     assert stored.invalid
     assert stored.report.resolve() == (tmp_path / "store/latest/report.html").resolve()
     for name in (
         "sentence",
+        "details",
         "kinds",
         "history",
         "faults",
         "digest",
-        "places",
-        "again",
+        "coverage",
+        "repeat_command",
         "seconds",
     ):
         assert getattr(in_memory, name) == getattr(stored, name), name
@@ -61,7 +71,7 @@ def test_a_run_in_memory_has_the_same_result_and_leaves_no_trace(tmp_path, monke
 
 
 def test_a_stored_result_is_frozen_and_reads_its_history_on_demand(tmp_path):
-    result = run("register", store=tmp_path, **SHORT)
+    result = run("register", results_dir=tmp_path, **SHORT)
     with pytest.raises(AttributeError):
         result.sentence = ""
     data = pickle.dumps(result)
@@ -70,7 +80,7 @@ def test_a_stored_result_is_frozen_and_reads_its_history_on_demand(tmp_path):
 
 
 def test_stop_on_anomaly_is_a_setting(tmp_path):
-    result = run("register", store=tmp_path, stop_on_anomaly=True, **BUGGY)
+    result = run("register", results_dir=tmp_path, stop_on_anomaly=True, **BUGGY)
     assert (result.verdict, result.interrupted) == ("invalid", False)
     assert result.seconds < BUGGY["time_limit"]
 
@@ -79,18 +89,22 @@ def test_simulations_in_parallel_threads_do_not_affect_each_other(tmp_path):
     threshold = gc.get_threshold()
     with ThreadPoolExecutor(3) as threads:
         stores = (tmp_path, tmp_path, None)
-        results = list(threads.map(lambda store: run("register", store=store, **SHORT), stores))
+        results = list(
+            threads.map(lambda store: run("register", results_dir=store, **SHORT), stores)
+        )
     assert {result.digest for result in results} == {
-        run("register", store=None, **SHORT).digest
+        run("register", results_dir=None, **SHORT).digest
     }
     assert gc.get_threshold() == threshold
 
 
-def test_real_processes_run_from_a_thread_of_an_event_loop(tmp_path):
+def test_local_run_works_from_a_thread_but_not_inside_an_event_loop(tmp_path):
     async def main():
         with pytest.raises(RequestError, match="to_thread"):
-            run("register", store=tmp_path)
-        return await asyncio.to_thread(run, "register", nodes=1, time_limit=2, store=tmp_path)
+            run("register", results_dir=tmp_path)
+        return await asyncio.to_thread(
+            run, "register", nodes=1, time_limit=2, results_dir=tmp_path
+        )
 
     result = asyncio.run(main())
     assert (result.spec.substrate, result.verdict) == ("local", "valid"), result
@@ -100,21 +114,29 @@ def test_real_processes_run_from_a_thread_of_an_event_loop(tmp_path):
     ("settings", "error", "message"),
     [
         ({"time_limt": 3}, UnknownName, "time_limit"),
-        ({"time_limit": "long"}, RequestError, "time_limit='long': expected a number"),
-        ({"seed": 1.5}, RequestError, "seed=1.5"),
+        (
+            {"time_limit": "long"},
+            RequestError,
+            "invalid value 'long' for time_limit: expected a number",
+        ),
+        ({"seed": 1.5}, RequestError, "1.5 for seed"),
         ({"on": None}, UnknownName, "substrate"),
-        ({"system": 3}, RequestError, "system=3"),
-        ({"faults": 3}, RequestError, "faults=3: expected a file"),
-        ({"operations": 3}, RequestError, "operations=3: expected a file"),
-        ({"store": 3}, RequestError, "store=3: expected the path"),
+        ({"system": 3}, RequestError, "3 for system"),
+        ({"faults": 3}, RequestError, "3 for faults: expected a file"),
+        ({"operations": 3}, RequestError, "3 for operations: expected a file"),
+        ({"results_dir": 3}, RequestError, "3 for results_dir: expected the path"),
         ({"hosts": "a"}, RequestError, "--on ssh"),
-        ({"store": None}, Unsupported, "only a simulation"),
-        ({"store": None, "on": "sim", "stop_on_anomaly": True}, RequestError, "needs a store"),
+        ({"results_dir": None}, Unsupported, "only simulations"),
+        (
+            {"results_dir": None, "on": "sim", "stop_on_anomaly": True},
+            RequestError,
+            "cannot be used with results_dir=None",
+        ),
     ],
 )
-def test_a_malformed_request_starts_nothing(settings, error, message, tmp_path):
+def test_invalid_request_starts_nothing(settings, error, message, tmp_path):
     with pytest.raises(error, match=message):
-        run("register", **{"store": tmp_path, **settings})
+        run("register", **{"results_dir": tmp_path, **settings})
     assert not list(tmp_path.iterdir())
 
 
@@ -126,7 +148,7 @@ def test_a_malformed_request_starts_nothing(settings, error, message, tmp_path):
         (None, [signal.SIGINT], "KeyboardInterrupt"),
     ],
 )
-def test_a_script_continues_after_signals_with_its_own_handlers(
+def test_signal_handlers_are_restored_after_an_interrupted_run(
     store, signals, printed, tmp_path
 ):
     script = f"""
@@ -136,7 +158,9 @@ def progress(state):
     while pending:
         signal.raise_signal(pending.pop(0))
 try:
-    result = splitbrain.run("register", on="sim", time_limit=1e5, store={store!r}, progress=progress)
+    result = splitbrain.run(
+        "register", on="sim", time_limit=1e5, results_dir={store!r}, progress=progress
+    )
     print("interrupted:", result.interrupted)
 except BaseException as error:
     print(type(error).__name__)
@@ -152,7 +176,7 @@ print(signal.getsignal(signal.SIGINT) is signal.default_int_handler)
     assert (completed.stdout.splitlines(), completed.stderr) == ([printed, "True"], "")
 
 
-def test_a_list_is_a_comma_separated_option():
+def test_list_value_becomes_a_comma_separated_option():
     options = {"targets": ["leader", "one"]}
-    result = run("register", on="sim", time_limit=1, seed=1, options=options, store=None)
+    result = run("register", on="sim", time_limit=1, seed=1, options=options, results_dir=None)
     assert result.spec.options["targets"] == "leader,one"

@@ -1,4 +1,4 @@
-"""A run in memory is the same as that of ``splitbrain run``."""
+"""An in-memory run is identical to a stored run of the same spec."""
 
 import hashlib
 
@@ -13,7 +13,7 @@ from splitbrain.substrates.sim.loop import Deadlock, SimLoop
 from tests.runs import run_in_memory, run_stored
 
 
-def test_history_and_verdict_are_those_of_a_run_directory(tmp_path):
+def test_history_and_verdict_match_those_of_a_stored_run(tmp_path):
     catalog = catalogs.builtin()
     spec = TestSpec(
         workload="append",
@@ -40,15 +40,15 @@ def test_only_simulations_run_in_memory():
         run_in_memory(TestSpec(workload="register", substrate="local"), catalogs.builtin())
 
 
-def test_places_are_those_of_one_run():
+def test_coverage_is_counted_per_run():
     spec = TestSpec(workload="append", substrate="sim", seed=3, time_limit_s=2)
-    first, second = (run_in_memory(spec, catalogs.builtin()).places for _ in range(2))
+    first, second = (run_in_memory(spec, catalogs.builtin()).coverage for _ in range(2))
     assert first == second
     assert first["txn-write-conflict"]
     assert first.keys() <= COVERAGE_POINTS.keys()
 
 
-def test_ctrl_c_is_not_hidden_by_an_error_of_the_cleanup(monkeypatch):
+def test_ctrl_c_is_not_masked_by_a_cleanup_error(monkeypatch):
     def interrupted(_loop, _main):
         try:
             raise KeyboardInterrupt

@@ -1,4 +1,4 @@
-"""Runs that end at their first violation."""
+"""``--stop-on-anomaly``, which stops a run at its first violation."""
 
 import asyncio
 import time
@@ -21,7 +21,7 @@ from splitbrain.runner.stop_on_anomaly import StopOnAnomaly
 from tests.runs import run_stored
 
 
-def test_a_simulation_ends_at_the_first_violation_each_time_at_the_same_moment(tmp_path):
+def test_simulation_stops_deterministically_at_the_first_violation(tmp_path):
     settings = {
         "workload": "register", "on": "sim", "bugs": ("ack-on-append",), "nemesis": "partition",
         "nemesis_interval": 1.0, "time_limit": 20.0, "seed": 2,
@@ -32,7 +32,7 @@ def test_a_simulation_ends_at_the_first_violation_each_time_at_the_same_moment(t
         test = resolve(make_spec(settings, catalog), catalog)
         finished = run_stored(test, catalog, tmp_path, stop_on_anomaly=True)
         assert finished.verdict == "invalid"
-        assert not finished.interrupted  # by the user
+        assert not finished.interrupted  # only a signal counts as an interruption
         histories.append(read_run(finished.directory).history)
     anomaly_ns = min(
         histories[0].at(anomaly.ops[-1]).time_ns for anomaly in finished.result.anomalies
@@ -65,14 +65,14 @@ def test_another_process_reads_the_history_as_it_grows(tmp_path):
     stopper.close()
     assert stop.is_set()
     assert [event["text"] for event in recorder.events] == [
-        'ended by --stop-on-anomaly: key "x" is not linearizable'
+        'stopped by --stop-on-anomaly: key "x" is not linearizable'
     ]
 
 
 @pytest.mark.parametrize("workload", ["bank", "set"])
-def test_what_is_checked_at_the_end_is_refused(workload, tmp_path):
-    words = ["run", workload, "--on", "sim", "--stop-on-anomaly", "--store", str(tmp_path)]
-    result = CliRunner().invoke(main, words)
+def test_workloads_without_registers_are_rejected(workload, tmp_path):
+    args = ["run", workload, "--on", "sim", "--stop-on-anomaly", "--results-dir", str(tmp_path)]
+    result = CliRunner().invoke(main, args)
     assert result.exit_code == 2
-    assert f"{workload} is checked at its end: leave it out" in result.stderr
+    assert f"{workload} can be checked only after the run" in result.stderr
     assert not list(tmp_path.iterdir())

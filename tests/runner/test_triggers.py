@@ -1,4 +1,4 @@
-"""Finds the faults that triggered an anomaly, by repeating a simulated run without them."""
+"""Finding the faults that triggered an anomaly, by repeating a simulated run without them."""
 
 from __future__ import annotations
 
@@ -41,19 +41,19 @@ def run(spec: TestSpec, store: Path) -> RunResult:
     return run_stored(spec, builtin(), store, find_triggers=True)
 
 
-def test_only_the_fault_that_the_anomaly_needs_is_its_trigger(tmp_path: Path) -> None:
-    """The leader acknowledges writes that only it has; a small delay elsewhere has no influence."""
+def test_only_the_necessary_fault_is_a_trigger(tmp_path: Path) -> None:
+    """The isolated leader acknowledges unreplicated writes. A small delay elsewhere is irrelevant."""
     finished = run(SPEC, tmp_path)
     around = r"trigger: n\d was cut off from the others; in force: delay"
     assert re.search(f"; {around}", finished.sentence), finished.sentence
-    assert finished.sentence.startswith("INVALID: a lost write of key ")
+    assert finished.sentence.startswith("INVALID: lost write on key ")
     page = finished.report.read_text()
     assert re.search(f"T{around[1:]}. Without its trigger", page)
-    assert " s (trigger)" in page, "under the picture"
-    assert 'class="band trigger f' in page, "in the picture"
-    # The stored run has the same sentence, also after another check.
+    assert " s (trigger)" in page, "below the diagram"
+    assert 'class="band trigger f' in page, "in the diagram"
+    # Checking the stored run again gives the same verdict.
     checked = check_path(finished.directory, CheckOptions(), builtin())
-    assert checked.sentence == finished.sentence
+    assert (checked.sentence, checked.details) == (finished.sentence, finished.details)
     stored = json.loads((finished.directory / "result.json").read_text())["tried_faults"]
     assert [(fault["fault"], fault["clean"]) for fault in stored] == [
         ("partition", True),
@@ -61,7 +61,7 @@ def test_only_the_fault_that_the_anomaly_needs_is_its_trigger(tmp_path: Path) ->
     ]
 
 
-def test_without_time_nothing_is_tried_and_the_verdict_is_the_same(
+def test_zero_time_limit_skips_the_search_but_keeps_the_verdict(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(runs, "run", pytest.fail)
@@ -71,14 +71,14 @@ def test_without_time_nothing_is_tried_and_the_verdict_is_the_same(
     assert re.search(r"in force: delay and n\d was cut off from", finished.sentence)
 
 
-def test_a_signal_ends_the_search_and_the_run_is_told_all_the_same(
+def test_signal_cancels_the_search_but_the_run_is_still_reported(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(runs, "run", lambda *_, **__: signal.raise_signal(signal.SIGINT))
     finished = run(SPEC, tmp_path)
-    assert finished.interrupted, "no further seed begins"
+    assert finished.interrupted, "no further seed may start"
     assert finished.verdict == "invalid"
-    assert "trigger" not in finished.sentence
+    assert "trigger" not in str(finished)
     assert finished.report.exists()
 
 
@@ -88,4 +88,4 @@ def test_a_bug_that_needs_no_fault_has_no_trigger(tmp_path: Path) -> None:
     )
     finished = run(spec, tmp_path)
     assert finished.verdict == "invalid"
-    assert "trigger" not in finished.sentence
+    assert "trigger" not in str(finished)

@@ -295,9 +295,16 @@ def _report(request: Request, path: Path, start_s: float | None) -> PathReport:
 
     checked = check_path(path, request.options, _catalog(request.load), began=start_s)
     lines = [] if request.as_json else [f"{checked.path}: {checked.sentence}"]
-    if lines and not (request.is_batch and checked.result.verdict == VALID):
+    notes = checked.notes
+    is_valid = checked.result.verdict == VALID
+    if lines and not (request.is_batch and is_valid):
         lines += checked.details
-    if request.options.witness and checked.result.verdict == VALID and not request.as_json:
+        if is_valid:  # the details already list the assumptions
+            assumed = checked.result.assumed
+            notes = tuple(
+                n for n in notes if n not in assumed and not n.startswith("assumed: ")
+            )
+    if request.options.witness and is_valid and not request.as_json:
         from splitbrain.results.verdict_text import witness_lines
 
         lines += witness_lines(checked.result) or [
@@ -307,7 +314,7 @@ def _report(request: Request, path: Path, start_s: float | None) -> PathReport:
         verdict=checked.result.verdict,
         exit_code=EXIT_CODES[checked.result.verdict],
         lines=lines,
-        notes=[f"note: {note}" for note in checked.notes],
+        notes=[f"note: {note}" for note in notes],
         row=checked_row(checked) if request.as_json else {},
     )
 

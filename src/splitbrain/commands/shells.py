@@ -28,9 +28,8 @@ class _Shell(ShellComplete):
     def get_completions(self, args: list[str], incomplete: str) -> list[CompletionItem]:
         items = super().get_completions(args, incomplete)
         flag, equals, _ = incomplete.partition("=")
-        if (
-            flag.startswith("-") and equals
-        ):  # click omits ``--flag=``, but shells replace the word
+        # click omits ``--flag=`` from its candidates, but the shells replace the whole word.
+        if flag.startswith("-") and equals:
             for item in items:
                 if item.type == "plain":
                     item.value = f"{flag}={item.value}"

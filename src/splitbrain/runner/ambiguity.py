@@ -153,10 +153,7 @@ def _order_conflict(events: OrderedEvents, verdict: str, other_verdict: str) -> 
             f"{events.clocks_set_back}; the history is {verdict} if the clock was correct "
             f"before that point, but {other_verdict} if it was correct afterwards"
         )
-    return (
-        f"the history is {verdict} when ordered by index, but {other_verdict} when ordered "
-        "by time; remove the unreliable field from the file"
-    )
+    return f"the history is {verdict} when ordered by index, but {other_verdict} when ordered by time"
 
 
 def _check_order(order: Order, model_check: _ModelCheck) -> CheckedHistory:
@@ -179,8 +176,8 @@ def _check_order(order: Order, model_check: _ModelCheck) -> CheckedHistory:
         return CheckedHistory(model_check(history), order.history)
     return _undecided(
         outcome,
-        "the verdict depends on the order of events with equal timestamps; record more "
-        f"precise times, or give each event an index. In the file's order: {result.summary}",
+        "the verdict depends on the order of events with equal timestamps; in the order of the "
+        f"file, {result.summary}",
     )
 
 

@@ -52,7 +52,7 @@ _GRACE_S = 1.0
 _LAST_EVENTS = 100
 """The replica comparison occurs within this many events of the end of a run."""
 _INDEPENDENT_HINT = (
-    "every request's value is a pair; if these are [key value] pairs, add --independent"
+    "every request's value is a pair, so add --independent if they mean [key value]"
 )
 
 
@@ -304,7 +304,7 @@ def _check_within(
 
 
 def over_budget(spent: BudgetExhausted) -> Result:
-    summary = f"the check exceeded its budget; allow more {spent}"
+    summary = f"undecided within the budget: allow more {spent}"
     return Result(verdict=UNKNOWN, summary=summary, reason="budget")
 
 
