@@ -1,4 +1,4 @@
-"""Ops, EDN and JSON lines convert without loss, checked by another parser; errors name the line."""
+"""Conversions between ops, EDN and JSON lines are lossless, and errors include the line number."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def op_of(text):
     return op_of_value(value, 0, 1)
 
 
-# --- the oracle: a slow parser that follows the specification of EDN, character by character ------
+# --- the oracle: a slow, character-by-character parser that follows the EDN specification --------
 
 CHARACTERS = {
     "newline": "\n", "space": " ", "tab": "\t", "return": "\r", "backspace": "\b", "formfeed": "\f",
@@ -138,7 +138,7 @@ class Oracle:
 
 
 def ops_as_data(text):
-    """The maps of a history, without the bracket around them."""
+    """Parse the maps of a history, without the enclosing bracket."""
     values = Oracle(text).all()
     return list(values[0][1]) if len(values) == 1 and values[0][0] in ("[", "(") else values
 
@@ -196,7 +196,7 @@ def histories(draw):
 
 @settings(deadline=None)
 @given(history=histories())
-def test_every_op_comes_back_from_edn(history, tmp_path_factory):
+def test_every_op_round_trips_through_edn(history, tmp_path_factory):
     path = tmp_path_factory.getbasetemp() / "ops.edn"
     write_edn(path, history)
     assert [encode_op(op) for op in read_edn(path)] == [encode_op(op) for op in history]
@@ -292,7 +292,7 @@ def lines(draw):
     ':ext nil, :edn nil, :independent true, 3 nil, "value" nil}',
     split=True,
 )
-def test_every_map_comes_back_from_ops_and_json_lines(line, split, tmp_path_factory):
+def test_every_map_round_trips_through_ops_and_json_lines(line, split, tmp_path_factory):
     op = op_of(line)
     if split and op.process != NEMESIS:
         op = split_key(op) or op
@@ -347,14 +347,14 @@ INVOKED = {":index": "0", ":process": "0", ":type": ":invoke", ":f": ":read"}
 @example(fields=INVOKED | {":value": "[nil 3]"}, more={":independent": "true"})
 @example(fields=INVOKED | {":value": "[:r 3]"}, more={":independent": "true"})
 @example(fields=INVOKED | {":value": "[:r -0]"}, more={})
-def test_the_fast_path_gives_the_same_op(fields, more):
+def test_the_fast_path_produces_the_same_op(fields, more):
     text = "{" + ", ".join(f"{name} {value}" for name, value in (fields | more).items()) + "}"
     quick = quick_op(text, 0)
     if quick is not None:
         assert encode_op(quick) == encode_op(op_of(text))
 
 
-def test_the_fast_path_is_taken():
+def test_common_lines_take_the_fast_path():
     for text in (
         '{:index 0, :time 5, :type :ok, :process 0, :f :read, :value ["x" 3], :independent true}',
         "{:index 0, :time 5, :type :ok, :process 0, :f :txn, :value [[:append 3 1] [:r 4 [1 2]]]}",
@@ -438,7 +438,7 @@ ONLY_COMPLETIONS = "[{:type :info, :value [[:w :x 1]]} {:type :ok, :value [[:r :
     ],
     ids=["completions", "without processes", "both"],
 )
-def test_transactions_as_elle_s_samples_have_them(tmp_path, text, events):
+def test_missing_processes_and_invocations_are_filled_in(tmp_path, text, events):
     path = tmp_path / "h.edn"
     path.write_text(text)
     history = formats.read(path).history
@@ -481,7 +481,7 @@ OLDER_HISTORY = r"""
 """
 
 
-def test_texts_of_single_fields_in_older_histories_are_still_written():
+def test_original_field_texts_in_older_histories_are_still_written():
     lines = OLDER_HISTORY.strip().splitlines()
     for kept, line in zip(lines[::2], lines[1::2], strict=True):
         op = msgspec.json.decode(kept, type=Op)
@@ -498,7 +498,7 @@ def test_an_outdated_text_is_not_written():
     assert ":ext" in line_of_op(changed)
 
 
-def test_a_long_file_is_read_in_pieces():
+def test_tokens_may_span_read_blocks():
     class SlowFile(io.StringIO):
         def read(self, size=-1):
             return super().read(min(size, 3))
@@ -507,8 +507,13 @@ def test_a_long_file_is_read_in_pieces():
     assert list(Reader(SlowFile(text)).values()) == list(Reader.of(text).values())
 
 
-def test_the_page_shows_real_conversions():
-    page = Path(__file__).parents[2].joinpath("docs", "interchange.md").read_text()
+def test_the_documented_conversions_are_accurate():
+    page = (
+        Path(__file__)
+        .parents[2]
+        .joinpath("docs", "reference", "history-formats.md")
+        .read_text()
+    )
     blocks = re.findall(r"```(clojure|json)\n(.*?)```", page, flags=re.DOTALL)
     (_, ours), (_, foreign), (_, kept) = blocks
     for index, line in enumerate(ours.splitlines()):
@@ -520,7 +525,7 @@ def test_the_page_shows_real_conversions():
     assert Oracle(line_of_op(op)).all() == Oracle(foreign).all()
 
 
-# --- what cannot be read -------------------------------------------------------------------------
+# --- invalid input -------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -536,71 +541,71 @@ def test_the_page_shows_real_conversions():
         ("#my/tag [1 #_ 2 3]", [1, 3]),
     ],
 )
-def test_values(text, value):
+def test_edn_values_convert_to_plain_values(text, value):
     assert parsed(text) == [value]
 
 
 @pytest.mark.parametrize(
-    ("text", "line", "words"),
+    ("text", "line", "message"),
     [
-        ("[1\n2", 1, "not closed"),
-        ("[1\n2}", 2, "closes"),
-        ('\n"abc', 2, "string is not closed"),
+        ("[1\n2", 1, "never closed"),
+        ("[1\n2}", 2, "does not match"),
+        ('\n"abc', 2, "unterminated string"),
         ("{:a}", 1, "without a value"),
         (")", 1, "unexpected"),
-        ("12ab", 1, "not a number"),
+        ("12ab", 1, "invalid number"),
         ("08", 1, "octal"),
-        ("2r102", 1, "not a number"),
-        ("#_", 1, "nothing follows"),
+        ("2r102", 1, "invalid number"),
+        ("#_", 1, "expected a value after #_"),
         ("[1\n{:a 1 :a 2}]", 2, "the key :a twice"),
-        ("#{1 1}", 1, "a set holds 1 twice"),
+        ("#{1 1}", 1, "a set contains 1 twice"),
         (r'"\q"', 1, "unknown escape"),
-        (r'"\ud800"', 1, "half of"),
-        ("\\abc", 1, "not a character"),
-        ("1/0", 1, "not a number"),
-        ('#"re"', 1, "not EDN"),
-        ("^{:a 1} b", 1, "not EDN"),
-        (":", 1, "not a keyword"),
+        (r'"\ud800"', 1, "unpaired"),
+        ("\\abc", 1, "invalid character"),
+        ("1/0", 1, "invalid number"),
+        ('#"re"', 1, "invalid EDN"),
+        ("^{:a 1} b", 1, "invalid EDN"),
+        (":", 1, "invalid keyword"),
         ("1e999", 1, "too large"),
         ("9" * 5000, 1, "digits"),
-        ("[" * 300, 1, "deeper"),
+        ("[" * 300, 1, "levels deep"),
     ],
 )
-def test_malformed_text(text, line, words):
-    with pytest.raises(EdnError, match=words) as caught:
+def test_malformed_edn_is_rejected_with_its_line(text, line, message):
+    with pytest.raises(EdnError, match=message) as caught:
         parsed(text)
     assert caught.value.line == line
 
 
 @pytest.mark.parametrize(
-    ("text", "line", "words"),
+    ("text", "line", "message"),
     [
-        ("{:process 0 :type :invoke :f :read}\n{:process 0 :type :ok}", 2, "lacks :f"),
-        ("[{:process 0\n :type :begin :f :read}]", 1, ":type is"),
-        ("[{:process nil :type :ok :f :read}]", 1, ":process is"),
+        ("{:process 0 :type :invoke :f :read}\n{:process 0 :type :ok}", 2, "is missing :f"),
+        ("[{:process 0\n :type :begin :f :read}]", 1, "invalid value :begin for :type"),
+        ("[{:process nil :type :ok :f :read}]", 1, "invalid value nil for :process"),
         ("\n\n{:process 0 :type :ok :f :read}", 3, "without an open invocation"),
         ("[1]", 1, "not an operation"),
-        ("{:type :ok :f :read :value []}", 1, "lacks :process"),
+        ("{:type :ok :f :read :value []}", 1, "is missing :process"),
         (
             "{:type :invoke :value [[:r 1 nil]]}\n{:type :invoke :value [[:r 1 nil]]}",
             2,
-            "still open",
+            "overlaps operation 1",
         ),
-        ("[{:process 0 :type :invoke :f :read} ", 1, "not closed"),
-        ("[] []", 1, "follows"),
+        ("[{:process 0 :type :invoke :f :read} ", 1, "never closed"),
+        ("[] []", 1, "unexpected text after"),
         ("{:process 0 :type :invoke :f :r :time :now}", 1, ":time"),
     ],
 )
-def test_malformed_histories(tmp_path, text, line, words):
+def test_malformed_histories_are_rejected_with_their_line(tmp_path, text, line, message):
     path = tmp_path / "h.edn"
     path.write_text(text)
-    with pytest.raises(MalformedFile, match=words) as caught:
+    with pytest.raises(MalformedFile, match=message) as caught:
         read_edn(path)
     assert caught.value.line == line
 
 
 @given(st.text(st.sampled_from("[]{}()#\"\\:;,_/^' \nNMnu0.-e") | st.characters(), max_size=30))
-def test_any_text_is_read_or_refused(text):
+def test_any_text_is_parsed_or_rejected_with_a_valid_line(text):
     line = 1
     try:
         parsed(text)

@@ -1,4 +1,4 @@
-"""Files in order are read without numpy; ``reordering`` finds the same single order for them."""
+"""The fast path for sorted files, which avoids numpy, finds the same order as ``reordering``."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from splitbrain.history.reordering import possible_orders
 
 
 def random_file(random: Random) -> FileEvents:
-    """Few events of three clients, with indexes and times that mostly ascend."""
+    """Generate a few events of three clients, with indexes and times that mostly ascend."""
     numbers = {
         "none": lambda _: -1,
         "ascending": lambda last: last + random.randrange(1, 3),
@@ -40,7 +40,7 @@ def orders(find: Any, seed: int) -> Any:
     return [list(order.history) for order in settled.orders], settled.notes, settled.untimed
 
 
-def test_the_fast_path_gives_the_same_order() -> None:
+def test_the_fast_path_produces_the_same_order() -> None:
     in_order = 0
     for seed in range(5_000):
         file = random_file(Random(seed))

@@ -1,4 +1,4 @@
-"""One history in all formats that people and programs use gives the same operations."""
+"""The same history yields the same operations in every supported format."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def lines(history, **changes):
 
 
 def by_client(history, clock=None):
-    """Each client's log, numbered by itself, one after another."""
+    """Concatenate the logs of all clients, each with its own numbering."""
     logs = {}
     for op in history:
         log = logs.setdefault(op.process, [])
@@ -76,8 +76,8 @@ OTHER_LINES = (
     "2024-01-06 15:07:51,001{GMT}\tINFO\t[main] jepsen.core: Test version 1\n  (dirty)\n"
 )
 TEXTS = {
-    "as it is": lines,
-    "times by another name": lambda h: "".join(
+    "unchanged": lines,
+    "a renamed time field": lambda h: "".join(
         as_json(op, time=op.time_ns, time_ns=...) + "\n" for op in h
     ),
     "numbered from 1": lambda h: "".join(as_json(op, index=op.index + 1) + "\n" for op in h),
@@ -85,17 +85,15 @@ TEXTS = {
     "no newline at the end": lambda h: lines(h).removesuffix("\n"),
     "comments": lambda h: "# merged\n\n" + lines(h).replace("\n", "\n// next\n", 2),
     "an array": lambda h: "[" + ",".join(map(as_json, h)) + "]",
-    "an array over lines": lambda h: json.dumps(
-        [json.loads(as_json(op)) for op in h], indent=2
-    ),
+    "a multi-line array": lambda h: json.dumps([json.loads(as_json(op)) for op in h], indent=2),
     "an object with the array": lambda h: f'{{"history": [{", ".join(map(as_json, h))}]}}',
-    "objects over lines": lambda h: "\n".join(
+    "multi-line objects": lambda h: "\n".join(
         json.dumps(json.loads(as_json(op)), indent=1) for op in h
     ),
-    "clients with names": lambda h: "".join(
+    "named clients": lambda h: "".join(
         as_json(op, process=f"client-{op.process}") + "\n" for op in h
     ),
-    "numbers as a spreadsheet has them": lambda h: "".join(
+    "numbers exported from a spreadsheet": lambda h: "".join(
         as_json(op, process=float(op.process), index=str(op.index)) + "\n" for op in h
     ),
     "keywords as text": lambda h: "".join(
@@ -108,7 +106,7 @@ TEXTS = {
     "dates in an array": lambda h: (
         f"# by hand\n[{by_client(h, lambda at: {'@timestamp': 1734757805.5 + at})}]"
     ).replace("}\n", "},\n"),
-    "lines in disorder": shuffled,
+    "shuffled lines": shuffled,
     "EDN": edn,
     "EDN with strings": lambda h: edn(h).replace(":invoke", '"invoke"').replace(":ok", '"ok"'),
     "EDN in a bracket": lambda h: f"; Jepsen's\n[{edn(h)}]",
@@ -126,7 +124,7 @@ BYTES = {
 
 
 def events_of(history):
-    """The events, without regard to the names of processes."""
+    """Return the events with their processes renumbered canonically."""
     names = {}
     return [
         (names.setdefault(op.process, len(names)), op.type, op.f, op.key, op.value)
@@ -135,7 +133,7 @@ def events_of(history):
 
 
 def verdicts(history):
-    """The verdict on each key, without the time that explanations take."""
+    """Return the verdict for each key, skipping the slow explanations."""
     parts = MODEL.split(history).values()
     return [decide(calls_of(part, MODEL), MODEL, "auto", Budget(10)).verdict for part in parts]
 
@@ -147,7 +145,7 @@ def verdicts(history):
     is_wrong=st.booleans(),
     encoding=st.sampled_from(list(BYTES)),
 )
-def test_every_form_reads_as_the_same_operations(
+def test_every_format_yields_the_same_operations(
     seed, keys, is_wrong, encoding, tmp_path_factory
 ):
     stream = Random(seed).stream("forms")
@@ -166,7 +164,7 @@ def test_every_form_reads_as_the_same_operations(
         assert sorted(verdicts(parsed)) == sorted(expected), name
 
 
-# --- values that are tuples, and others that look so ---------------------------------------------
+# --- tuples, and values that look like them ------------------------------------------------------
 
 
 def ops_of(tmp_path, text, **options):
@@ -203,7 +201,7 @@ NEMESIS = "{:process :nemesis, :type :info, :f :start, :value [:isolated nil]}\n
             ("read", 1, 2),
         ),
         (call_text("read", "[1 2]", "[1 2]"), ("read", 1, 2)),
-        # no tuples
+        # not tuples
         (call_text("read", "[:x :y]", "[3 4]"), ("read", None, [3, 4])),
         (call_text("read", "[[1 nil] [2 nil]]", "[[3 3] [2 4]]"), ("read", None, [[3, 3], [2, 4]])),
         (call_text("read", "nil", "[1 2]"), ("read", None, [1, 2])),
@@ -224,7 +222,7 @@ def test_a_file_that_mixes_tuples_and_plain_values_needs_the_flag(tmp_path):
     with pytest.raises(MalformedFile, match=r"history:3: some values are .*--no-independent"):
         ops_of(tmp_path, text)
     with pytest.raises(
-        MalformedFile, match=r"history:3: .*\[key value\], as --independent requires"
+        MalformedFile, match=r"history:3: .*\[key value\] pair, which --independent requires"
     ):
         ops_of(tmp_path, text, independent=True)
     assert ops_of(tmp_path, text, independent=False)[1] == ("read", None, [1, 2])
@@ -236,42 +234,45 @@ INVOKED = '{"process":%d,"type":"invoke","f":"read","time":%s}\n'
 
 
 @pytest.mark.parametrize(
-    ("text", "words"),
+    ("text", "message"),
     [
         (
             INVOKED % (0, 9) + INVOKED % (1, 5) + INVOKED % (2, "null"),
             ":2: .*line 3 has no time",
         ),
-        ((INVOKED % (0, "null")).replace("{", '{"index":0,') * 2, ":2: index 0 occurs twice"),
-        (INVOKED % (0, '"noon"'), ":1: .*whole number of nanoseconds .*, not 'noon'"),
-        (INVOKED % (0, 1 << 70) + INVOKED % (1, 1), ":1: .*more than 64 bits"),
+        (
+            (INVOKED % (0, "null")).replace("{", '{"index":0,') * 2,
+            ":2: index 0 already occurred at line 1",
+        ),
+        (INVOKED % (0, '"noon"'), ":1: .*invalid value 'noon' .*integer number of nanoseconds"),
+        (INVOKED % (0, 1 << 70) + INVOKED % (1, 1), ":1: .*does not fit in 64 bits"),
     ],
 )
-def test_events_whose_order_is_not_known_are_refused(tmp_path, text, words):
-    with pytest.raises(MalformedFile, match=words):
+def test_events_that_cannot_be_ordered_are_rejected(tmp_path, text, message):
+    with pytest.raises(MalformedFile, match=message):
         ops_of(tmp_path, text)
 
 
 @pytest.mark.parametrize(
-    ("times", "words"),
+    ("times", "message"),
     [
-        (("ts", 5), 'times under "ts" are not used: event 1 lacks it'),
-        (("ts", 5, "ts", "noon"), "event 1 has noon, which is no time"),
-        (("ts", 5, "ts", 3), 'times are read from "ts", whose unit is not known'),
+        (("ts", 5), 'the times in field "ts" are ignored, because event 1 has no such field'),
+        (("ts", 5, "ts", "noon"), "event 1 has the invalid time noon"),
+        (("ts", 5, "ts", 3), 'times are read from field "ts", whose unit is unknown'),
         (
             ("timestamp", 1734757805123, "timestamp", 1734757805100),
             "in milliseconds since 1970",
         ),
     ],
 )
-def test_a_note_tells_of_times_in_an_unknown_unit(tmp_path, times, words):
+def test_a_note_explains_how_nonstandard_times_were_read(tmp_path, times, message):
     path = tmp_path / "history"
     clocks = [dict([times[:2]]), dict([times[2:]] if times[2:] else [])]
     events = [
         {"process": n, "type": "invoke", "f": "read", **clock} for n, clock in enumerate(clocks)
     ]
     path.write_text("\n".join(map(json.dumps, events)))
-    assert any(words in note for note in read(path).notes)
+    assert any(message in note for note in read(path).notes)
 
 
 def test_events_with_equal_times_are_concurrent(tmp_path):
@@ -282,37 +283,37 @@ def test_events_with_equal_times_are_concurrent(tmp_path):
     assert [op.type for op in read(path).history] == ["invoke", "invoke", "ok", "ok", "invoke"]
 
 
-# --- what cannot be read -------------------------------------------------------------------------
+# --- invalid input -------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
-    ("data", "words"),
+    ("data", "message"),
     [
-        (b"\x1f\x8b\x08\x00", "the gzip data are truncated"),
-        (b"BZh91AY", "compressed with bzip2; decompress it first"),
-        (b"{'process': 0, 'type': 'invoke', 'f': 'read'}\n", ":1: .*write it with json.dumps"),
+        (b"\x1f\x8b\x08\x00", "the gzip data is truncated"),
+        (b"BZh91AY", "compressed with bzip2. Decompress it first"),
+        (b"{'process': 0, 'type': 'invoke', 'f': 'read'}\n", ":1: .*Write it with json.dumps"),
         (
             b'{"results": {}}',
-            'holds no history, but results; put the operations into "history"',
+            r'without a list of operations \(fields: results\).* a field named "history"',
         ),
         (b'[{"process": 0, "type": "invoke"}]', "operation 1: .*missing required field `f`"),
-        (b'{"process":0,\n"type":"invoke",\n"f":"read"}\n{"process":}', ":4: not JSON"),
+        (b'{"process":0,\n"type":"invoke",\n"f":"read"}\n{"process":}', ":4: invalid JSON"),
         (
             INVOKED.encode() % (0, b"1") + b'{"value":' + b"[" * 9999 + b"]" * 9999 + b"}",
             "too deep",
         ),
-        (b"0\t:invoke\t:write\t[1\n", ":1: not an operation: .* not closed"),
+        (b"0\t:invoke\t:write\t[1\n", ":1: not an operation: .* never closed"),
         (b"0\t:invoke\t:write\t1\n0\t:ok\n", ":2: not an operation: expected PROCESS"),
     ],
 )
-def test_what_is_no_history_is_refused_with_line_and_cause(tmp_path, data, words):
+def test_invalid_files_are_rejected_with_line_and_cause(tmp_path, data, message):
     path = tmp_path / "history"
     path.write_bytes(data)
-    with pytest.raises(MalformedFile, match=words):
+    with pytest.raises(MalformedFile, match=message):
         read(path)
 
 
-# --- forms of public corpora, and recognition ---------------------------------------------------
+# --- formats of public corpora, and format detection --------------------------------------------
 
 ETCD = """INFO  jepsen.util - 0\t:invoke\t:write\t3
 INFO  jepsen.util - 1   :invoke :cas    [3 4]
@@ -332,7 +333,7 @@ def write_file(tmp_path, text):
     return path
 
 
-def test_etcd_log(tmp_path):
+def test_an_etcd_log_implies_its_model_and_outcomes(tmp_path):
     recorded = read(write_file(tmp_path, ETCD))
     assert (recorded.format, recorded.model) == ("etcd-log", "cas-register")
     ops = recorded.history
@@ -344,7 +345,7 @@ def test_etcd_log(tmp_path):
     assert ops[5].type == "fail"
 
 
-def test_kv_text(tmp_path):
+def test_kv_text_implies_its_model_and_initial_value(tmp_path):
     recorded = read(write_file(tmp_path, KV))
     assert (recorded.format, recorded.model) == ("kv-text", "kv")
     assert recorded.options == {"initial": ""}
@@ -352,29 +353,29 @@ def test_kv_text(tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("text", "form", "line", "words"),
+    ("text", "form", "line", "message"),
     [
         (ETCD + "rubbish\n", "etcd-log", 7, "not an event"),
-        (ETCD.replace("[3 4]", "3", 1), "etcd-log", 2, "cas is \\[old new\\]"),
+        (ETCD.replace("[3 4]", "3", 1), "etcd-log", 2, "for a cas: expected \\[old new\\]"),
         (ETCD + "INFO  jepsen.util - 9\t:ok\t:read\t1\n", "etcd-log", 7, "without an open"),
-        (KV + "{:process 0}\n", "kv-text", 3, "lacks :type"),
+        (KV + "{:process 0}\n", "kv-text", 3, "is missing :type"),
         (KV + "\n\n[1]\n", "kv-text", 5, "not an operation"),
-        (KV + "{:process 0, :type :invoke", "kv-text", 3, "not closed"),
+        (KV + "{:process 0, :type :invoke", "kv-text", 3, "never closed"),
     ],
 )
-def test_malformed_lines_are_named(tmp_path, text, form, line, words):
+def test_errors_identify_the_malformed_line(tmp_path, text, form, line, message):
     path = write_file(tmp_path, text)
-    with pytest.raises(MalformedFile, match=words) as caught:
+    with pytest.raises(MalformedFile, match=message) as caught:
         read(path, form)
     assert caught.value.line == line
 
 
-def test_unknown_forms(tmp_path):
+def test_unknown_formats_and_missing_files_are_rejected(tmp_path):
     with pytest.raises(UnknownName, match="did you mean jsonl"):
         read(write_file(tmp_path, KV), "json")
     with pytest.raises(MalformedFile, match="--format"):
         recognise(write_file(tmp_path, "hello\n"))
-    with pytest.raises(MalformedFile, match="cannot be read"):
+    with pytest.raises(MalformedFile, match="cannot read the file"):
         recognise(tmp_path / "absent")
 
 
@@ -392,7 +393,7 @@ def test_unknown_forms(tmp_path):
         (":nemesis\t:info\t:start\tnil", "jepsen-log"),
     ],
 )
-def test_recognition(tmp_path, text, form):
+def test_the_format_is_detected_from_the_content(tmp_path, text, form):
     assert recognise(write_file(tmp_path, text)) == form
 
 

@@ -1,4 +1,4 @@
-"""Histories: pairing, views, columns."""
+"""Pairing, views and columns of histories."""
 
 import pytest
 from hypothesis import given
@@ -26,7 +26,7 @@ def sample():
     )
 
 
-def test_pairs_by_process_and_faults_by_id():
+def test_operations_are_paired_by_process_and_faults_by_id():
     h = sample()
     assert [h.completion(i) for i in range(7)] == [5, 4, 3, None, None, None, None]
     assert [h.invocation(i) for i in range(7)] == [None, None, None, 2, 1, 0, None]
@@ -34,7 +34,7 @@ def test_pairs_by_process_and_faults_by_id():
     assert pairs == [(0, 5), (2, 3), (6, None)]
 
 
-def test_views_keep_indexes_and_answer_for_the_whole():
+def test_views_keep_indexes_and_look_up_events_in_the_whole_history():
     h = sample()
     x = h.by_key()["x"]
     assert [o.index for o in x] == [0, 5, 6]
@@ -48,12 +48,12 @@ def test_views_keep_indexes_and_answer_for_the_whole():
     assert list(h.by_key()) == ["x", "y"]
 
 
-def test_a_completion_without_key_goes_with_its_invocation():
+def test_a_completion_without_a_key_belongs_to_the_key_of_its_invocation():
     h = History([op(0, "invoke", key=[1, 2]), op(0, "ok", value=3)])
     assert {key: len(part) for key, part in h.by_key().items()} == {(1, 2): 2}
 
 
-def test_columns_intern_and_keep_true_apart_from_one():
+def test_columns_intern_values_and_distinguish_true_from_one():
     h = History([op(0, "invoke", value=True), op(0, "ok", value=1), op(1, "invoke", value=[1])])
     c = h.columns()
     assert [c.values[i] for i in c.value] == [True, 1, [1]]
@@ -68,24 +68,24 @@ def test_columns_intern_and_keep_true_apart_from_one():
 
 
 @pytest.mark.parametrize(
-    ("ops", "words"),
+    ("ops", "message"),
     [
         ([op(0, "ok")], "without an open invocation"),
-        ([op(0, "invoke"), op(0, "invoke")], "is open"),
-        ([op(0, "invoke"), op(0, "ok", "write")], "had invoked read"),
-        ([op(0, "invoke", index=3)], "index is 3, expected 0"),
+        ([op(0, "invoke"), op(0, "invoke")], "is still open"),
+        ([op(0, "invoke"), op(0, "ok", "write")], "it invoked read"),
+        ([op(0, "invoke", index=3)], "index is 3, but expected 0"),
         (
             [op(-1, "ok", "write", value=1)],
-            "number clients from 0",
-        ),  # else it would be left out
+            "Number clients from 0",
+        ),  # otherwise it would be silently ignored
     ],
 )
-def test_what_is_no_history_is_refused(ops, words):
-    with pytest.raises(Mispaired, match=words):
+def test_invalid_event_sequences_are_rejected(ops, message):
+    with pytest.raises(Mispaired, match=message):
         History(ops)
 
 
-def test_a_part_becomes_whole_only_when_asked():
+def test_a_view_must_be_renumbered_to_become_a_whole_history():
     part = sample()[2:4]
     with pytest.raises(Mispaired):
         History(part)
@@ -118,7 +118,7 @@ def test_pairing_is_an_involution(steps):
     ("value", "unlike"),
     [(1, True), (0, False), ([1], [True]), ({"a": 1}, [["a", 1]]), ({}, [])],
 )
-def test_what_json_tells_apart_stays_apart(value, unlike):
+def test_freeze_distinguishes_values_that_differ_in_json(value, unlike):
     assert hash(freeze(value)) == hash(freeze(value))
     assert freeze(value) != freeze(unlike)
     ops = [
@@ -129,7 +129,7 @@ def test_what_json_tells_apart_stays_apart(value, unlike):
     assert [len(part) for part in History([*ops, *other_ops]).by_key().values()] == [2, 1]
 
 
-def test_equal_histories_have_equal_hashes_whatever_their_values():
+def test_equal_histories_have_equal_hashes_despite_unhashable_values():
     assert hash(sample()) == hash(sample())
     assert sample() == sample()
     assert sample() != sample()[1:]

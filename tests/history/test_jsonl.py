@@ -1,4 +1,4 @@
-"""Histories as JSON lines can be read after any crash of the writer."""
+"""JSON lines histories remain readable after any crash of the writer."""
 
 import os
 
@@ -20,15 +20,15 @@ def history(calls=8):
     return synthetic(Random(5).stream("jsonl"), shape)
 
 
-def test_equal_ops_equal_bytes():
+def test_equal_ops_encode_to_equal_bytes():
     first = Op(process=0, type="ok", f="read", ext={"b": 1, "a": {"z": 1, "y": 2}})
     second = Op(process=0, type="ok", f="read", ext={"a": {"y": 2, "z": 1}, "b": 1})
     assert encode_op(first) == encode_op(second)
     assert b"key" not in encode_op(first)
 
 
-def test_a_file_that_was_cut_short_holds_its_whole_lines(tmp_path):
-    """At every byte, inside characters of several bytes too, and at some of a larger file."""
+def test_a_truncated_file_yields_its_complete_lines(tmp_path):
+    """Truncate a small file at every byte, even mid-character, and a larger one at random."""
     stream, path = Random(1).stream("cut"), tmp_path / "h.jsonl"
     non_ascii = Op(index=8, process=9, type="invoke", f="write", value="häß€𝄞")
     for ops in ([*history()[:8], non_ascii], list(history(300))):
@@ -43,13 +43,13 @@ def test_a_file_that_was_cut_short_holds_its_whole_lines(tmp_path):
             read_back, notes = read_history(path)
             lines = data[: end + 1].count(
                 b"\n"
-            )  # the last one may lack its newline, if no more
+            )  # a line that is only missing its newline counts
             assert list(read_back) == ops[:lines]
             torn = end > 0 and data[end - 1 : end] != b"\n" != data[end : end + 1]
             assert [f"h.jsonl:{lines + 1}:" in note for note in notes] == [True] * torn
 
 
-def test_the_writer_keeps_what_was_flushed(tmp_path):
+def test_only_flushed_records_reach_the_file(tmp_path):
     path, h = tmp_path / "h.jsonl", history(50)
     writer = JsonlWriter(path)
     for op in h[:30]:
@@ -80,10 +80,10 @@ def test_a_batch_is_one_write_and_a_short_write_is_continued(tmp_path, monkeypat
 
 
 @pytest.mark.parametrize(
-    ("lines", "number", "words"),
+    ("lines", "number", "message"),
     [
-        ([b'{"process":0,"type":"invoke","f":"r"}', b"{oops"], 2, "not JSON"),
-        ([b'{"process":0,"type":"begin","f":"r"}'], 1, "field type.*'begin'"),
+        ([b'{"process":0,"type":"invoke","f":"r"}', b"{oops"], 2, "invalid JSON"),
+        ([b'{"process":0,"type":"begin","f":"r"}'], 1, "'begin' for field type"),
         ([b'{"process":[1],"type":"ok","f":"r"}'], 1, "field process.*number or a name"),
         ([b'{"process":0,"type":"ok"}'], 1, "missing required field `f`"),
         ([b"7"], 1, "not an operation"),
@@ -91,23 +91,23 @@ def test_a_batch_is_one_write_and_a_short_write_is_continued(tmp_path, monkeypat
         (
             [b"", *[b'{"index":4,"process":0,"type":"invoke","f":"r"}'] * 2],
             3,
-            "index 4 occurs twice",
+            "index 4 already occurred",
         ),
-        ([b'{"process":0,"type":"invoke","f":"\xff"}'], 1, "not UTF-8"),
+        ([b'{"process":0,"type":"invoke","f":"\xff"}'], 1, "invalid UTF-8"),
     ],
 )
-def test_malformed_lines_are_named(tmp_path, lines, number, words):
+def test_errors_identify_the_malformed_line(tmp_path, lines, number, message):
     path = tmp_path / "h.jsonl"
     path.write_bytes(b"".join(line + b"\n" for line in lines))
-    with pytest.raises(MalformedFile, match=words) as caught:
+    with pytest.raises(MalformedFile, match=message) as caught:
         read_history(path)
     assert caught.value.line == number
     assert str(caught.value).startswith(f"{path}:{number}: ")
     assert "\n" not in str(caught.value)
 
 
-def test_missing_file_and_unwritable_path(tmp_path):
-    with pytest.raises(MalformedFile, match="cannot be read"):
+def test_missing_files_and_unwritable_paths_are_reported(tmp_path):
+    with pytest.raises(MalformedFile, match="cannot read the file"):
         read_history(tmp_path / "none")
     with pytest.raises(HostError, match="cannot open"):
         JsonlWriter(tmp_path / "no" / "such" / "h.jsonl")
@@ -115,7 +115,7 @@ def test_missing_file_and_unwritable_path(tmp_path):
         write_history(tmp_path, History())
 
 
-def test_full_disk(tmp_path):
+def test_a_full_disk_is_a_host_error(tmp_path):
     if not os.path.exists("/dev/full"):
         pytest.skip("needs /dev/full")
     writer = JsonlWriter("/dev/full")

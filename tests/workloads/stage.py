@@ -1,4 +1,4 @@
-"""Runs a workload on the database in memory: its generator, its clients, its final phase."""
+"""Runs a workload's generator, clients and final phase on the in-memory database."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def run_workload(
     workers: int = 4,
     test: Mapping[str, Any] | None = None,
 ) -> History:
-    """The history of ``ops`` operations and the final phase; the seed decides who makes each step."""
+    """Run ``ops`` operations and the final phase. The seed determines the interleaving."""
     return History(_Stage(workload, database, seed, workers).play(ops))
 
 
@@ -91,7 +91,7 @@ class _Stage:
         return listener
 
     def _renumber(self, op: Op, first_index: int, processes: int) -> Op:
-        """Continue the indexes in the final phase, and give it processes of its own."""
+        """Continue the indexes into the final phase, and give that phase new process numbers."""
         process = op.process + (processes if first_index else 0)
         return msgspec.structs.replace(op, index=op.index + first_index, process=process)
 

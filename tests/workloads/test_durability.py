@@ -1,4 +1,4 @@
-"""Lost commits are invalid at every isolation level, and lagging replicas are not."""
+"""Lost commits are anomalies at every isolation level, but lagging replicas are not."""
 
 import asyncio
 import itertools
@@ -23,12 +23,12 @@ SECONDS = 3.0
 
 
 class Store(System):
-    """A serial store whose replicas apply one log.  It knows which acknowledged commits it dropped.
+    """A serial store whose replicas apply a shared log, and which can drop acknowledged commits.
 
     Args:
-        lag_s: by node, how far its read-only transactions lag behind.
-        losing: the nodes that drop the commits of the second before ``SECONDS - 1``.
-        timeouts: the share of commits whose outcome the client does not learn.
+        lag_s: how far read-only transactions lag behind on each node.
+        losing: the nodes that drop the commits made between ``SECONDS - 2`` and ``SECONDS - 1``.
+        timeouts: the fraction of commits whose outcome is unknown to the client.
     """
 
     name, vocabularies, timestamps = "store", frozenset({"kv", "txn"}), False
@@ -74,7 +74,7 @@ class Store(System):
 
 
 class Session:
-    """Has no ``dump`` and no ``close``, which are optional."""
+    """A session without the optional ``dump`` and ``close`` methods."""
 
     def __init__(self, store, node):
         self.store, self.node = store, node
@@ -151,7 +151,7 @@ def test_lost_commits_are_invalid(workload):
 
 
 @pytest.mark.parametrize("level", ["serializable", "snapshot-isolation", "read-committed"])
-def test_the_lost_appends_are_those_that_the_store_dropped(level):
+def test_the_lost_count_equals_the_appends_that_the_store_dropped(level):
     store = Store(losing=ALL, level=level)
     finished = run("append", store)
     appended = {
@@ -171,7 +171,7 @@ def test_the_lost_appends_are_those_that_the_store_dropped(level):
     [dict.fromkeys(ALL, 1.5), {"n2": 0.5, "n3": 1000}],
     ids=["every node lags", "one never catches up"],
 )
-def test_lagging_replicas_and_timeouts_lose_nothing(workload, lag_s):
+def test_lagging_replicas_and_timeouts_are_not_reported_as_lost_writes(workload, lag_s):
     result = run(workload, Store(lag_s=lag_s, timeouts=0.03)).result
     assert result.checkers["set" if workload == "txn-set" else "durability"].verdict == "valid"
 
@@ -197,7 +197,7 @@ def test_the_wait_continues_while_replicas_make_progress():
 def test_a_replica_that_has_later_writes_is_not_lagging():
     result = run("wr", Store(losing=("n3",))).result.checkers["durability"]
     assert result.verdict == "invalid"
-    assert "n1 has the write, and n3 has later writes" in result.summary
+    assert "n1 has the write, and n3 is not just lagging" in result.summary
 
 
 def test_a_history_that_ends_before_replicas_could_catch_up_is_unknown():
@@ -212,7 +212,7 @@ def test_a_history_that_ends_before_replicas_could_catch_up_is_unknown():
     assert (result.verdict, result.reason) == ("unknown", "unread")
 
 
-def test_a_run_at_a_strong_level_still_shows_its_losses_at_a_weaker_one():
+def test_lost_writes_are_still_found_when_rechecking_at_a_weaker_level():
     finished = run("append", Store(losing=ALL, level="strong-serializable"))
     spec = msgspec.structs.replace(finished.spec, level="serializable")
     catalog = msgspec.structs.replace(catalogs.builtin(), systems={"store": Store})
@@ -242,7 +242,7 @@ def test_the_check_can_be_turned_off():
 
 
 def random_writes(draw, values):
-    """Writes with random intervals, some of unknown outcome."""
+    """Draw writes with random intervals, some of which have an unknown outcome."""
     count = draw.randint(1, 5)
     indexes = draw.sample(range(2 * count), 2 * count)
     writes = []
@@ -255,7 +255,7 @@ def random_writes(draw, values):
 
 
 def outcomes(writes):
-    """Every order, consistent with real time, of the acknowledged writes and some of the others."""
+    """Yield every real-time order of the acknowledged writes and any subset of the others."""
     for count in range(len(writes) + 1):
         for order in itertools.permutations(writes, count):
             if all(write in order for write in writes if write.end) and not any(
@@ -301,4 +301,4 @@ def test_a_file_keeps_the_formal_verdict_and_counts_missing_writes(checker, writ
     )
     result = checker("serializable").check(history, {}, Budget())
     assert (result.verdict, result.stats["missing_writes"]) == ("valid", 2)
-    assert "the last reads are missing 2 acknowledged writes" in result.summary
+    assert "2 acknowledged writes are missing from the last reads" in result.summary

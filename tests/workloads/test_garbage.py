@@ -1,4 +1,4 @@
-"""Stored bytes that are no value: clients report them, and all models call them garbage."""
+"""Clients report stored bytes that cannot be decoded, and every model treats them as garbage."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from splitbrain.workloads.unique_ids import IdsClient
 
 
 class Raw:
-    """A raw client of a store with the same bytes under every key."""
+    """A raw client for a store that has the same bytes under every key."""
 
     def __init__(self, held: bytes) -> None:
         self.stored = held
@@ -38,7 +38,7 @@ class Raw:
 
 
 def completion_of(client: Any, op: Op) -> Op:
-    """The completion as the history has it."""
+    """Run an operation, and return its completion as it would appear in the history."""
 
     async def main() -> Op:
         completion: asyncio.Future[Op] = asyncio.get_running_loop().create_future()
@@ -70,7 +70,7 @@ async def open_session(held: bytes) -> KvSession:
         (lambda opener: IdsClient(opener, 1, 3), "generate", None, b"[1]", "[1]"),
     ],
 )
-def test_a_client_tells_what_it_was_given(
+def test_a_client_records_the_undecodable_value(
     make: Any, f: str, value: Any, held: bytes, shown: str
 ) -> None:
     op = Op(index=0, process=0, type="invoke", f=f, key=3, value=value)
@@ -91,7 +91,7 @@ class Session:
         return 7
 
 
-def test_so_does_a_transaction_and_keeps_its_footprint() -> None:
+def test_a_transaction_records_the_undecodable_value_and_its_footprint() -> None:
     async def act(session: Any, op: Op, foot: Footprint) -> Any:
         async def body(txn: Txn) -> Any:
             return await run_micros(txn, op.value, str, mode="optimistic", locking=False)
@@ -109,7 +109,7 @@ def test_so_does_a_transaction_and_keeps_its_footprint() -> None:
 
 
 @pytest.mark.parametrize("model", ["register", "kv", "set"])
-def test_it_is_an_anomaly_under_every_model(model: str) -> None:
+def test_an_undecodable_value_is_an_anomaly_in_every_model(model: str) -> None:
     error = Undecodable(b"[1, 2")
     invocation = Op(process=0, type="invoke", f="read", key=3)
     end = msgspec.structs.replace(invocation, type="fail", error=str(error), ext=error.ext)

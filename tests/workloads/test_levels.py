@@ -1,4 +1,4 @@
-"""Which isolation level a test's transactions are judged by, and what follows from it."""
+"""How a test's isolation level is chosen, and how it affects the checkers."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def resolve_spec(workload: str, **options: Any) -> TestSpec:
         ({"isolation": "serializable", "level": "snapshot-isolation"}, True),
     ],
 )
-def test_a_write_skew_is_lawful_below_serializable(
+def test_write_skew_is_allowed_below_serializable(
     options: dict[str, Any], lawful: bool
 ) -> None:
     parts = catalogs.parts_of(resolve_spec("write-skew", **options), CATALOG)
@@ -41,23 +41,23 @@ def test_a_write_skew_is_lawful_below_serializable(
 
 
 @pytest.mark.parametrize(
-    ("workload", "options", "says"),
+    ("workload", "options", "message"),
     [
         ("lock", {"isolation": "read-committed"}, "allows lost updates"),
-        ("append", {"isolation": "repeatable-read"}, "minitikv has snapshot, "),
+        ("append", {"isolation": "repeatable-read"}, "minitikv supports snapshot, "),
         ("append", {"level": "serialisable"}, "serializable"),
-        ("register", {"level": "serializable"}, "register has none"),
+        ("register", {"level": "serializable"}, "register workload has none"),
     ],
 )
-def test_levels_that_cannot_be_are_refused(
-    workload: str, options: dict[str, Any], says: str
+def test_unsupported_levels_are_rejected(
+    workload: str, options: dict[str, Any], message: str
 ) -> None:
-    with pytest.raises(RequestError, match=says):
+    with pytest.raises(RequestError, match=message):
         resolve_spec(workload, **options)
 
 
-def test_clients_that_contradict_the_timestamps_are_told() -> None:
-    """The second transaction has read the append, as its steps show; its client saw less."""
+def test_a_disagreement_between_clients_and_timestamps_is_reported() -> None:
+    """The second transaction's steps show that it read the append, but its result omits it."""
     key = "append-00000000"
 
     def operation(
@@ -79,6 +79,6 @@ def test_clients_that_contradict_the_timestamps_are_told() -> None:
     result = evaluate_run(catalogs.parts_of(resolve_spec("append"), CATALOG), history)
     assert result.verdict == "invalid"
     assert result.checkers["timestamps"].verdict == "valid"
-    assert "by the timestamps of the transactions all is right" in result.summary
+    assert "timestamps show no anomaly" in result.summary
     parts = catalogs.parts_of(resolve_spec("append", level="strong-serializable"), CATALOG)
-    assert "by the timestamps" not in evaluate_run(parts, history).summary
+    assert "timestamps show no anomaly" not in evaluate_run(parts, history).summary

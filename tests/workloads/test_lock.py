@@ -1,4 +1,4 @@
-"""The workload ``lock`` on transactions: final reads of the locks are judged, too."""
+"""The transactional ``lock`` workload also checks the final reads of its locks."""
 
 import pytest
 
@@ -17,6 +17,6 @@ from tests.checkers.scripts import scripted
         ("acquire 5, release 5, read 5", "invalid"),
     ],
 )
-def test_a_lock_holds_the_token_of_its_holder(script, verdict):
+def test_a_read_of_a_lock_must_return_the_token_of_its_holder(script, verdict):
     checker = lock(TestSpec(workload="lock")).checkers["model"]
     assert checker.check(scripted(script, key=3), {}, Budget(5)).verdict == verdict

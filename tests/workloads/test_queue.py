@@ -1,4 +1,4 @@
-"""The workload ``queue`` on queues of a system's own: in memory, right and wrong."""
+"""The ``queue`` workload on in-memory native queues, with and without bugs."""
 
 from __future__ import annotations
 
@@ -21,42 +21,43 @@ from tests.workloads.stage import run_workload
 
 
 class Queues:
-    """Queues in memory, with a mistake ``sin`` now and then; until the final phase replies get lost."""
+    """In-memory queues with an occasional ``bug``. Responses can be lost before the final phase."""
 
     orphans = ()
     unknown_chance = 0.1
 
-    def __init__(self, seed: int, sin: str = "") -> None:
+    def __init__(self, seed: int, bug: str = "") -> None:
         self.stream = Random(seed).stream("queues")
         self.elements: dict[str, list[Any]] = {}
-        self.sin = sin
+        self.bug = bug
 
     def open(self, node: str) -> Queues:
         return self
 
-    def sins(self, name: str) -> bool:
-        return self.sin == name and self.stream.random() < 0.2
+    def bugs(self, name: str) -> bool:
+        return self.bug == name and self.stream.random() < 0.2
 
-    def answer_lost(self) -> bool:
+    def response_lost(self) -> bool:
         return self.stream.random() < self.unknown_chance
 
     async def enqueue(self, name: str, element: Any) -> None:
         await pause()
-        if not self.sins("forgets"):
+        if not self.bugs("forgets"):
             self.elements.setdefault(name, []).append(element)
         await pause()
-        if self.answer_lost():
+        if self.response_lost():
             raise Undetermined("timeout")
 
     async def dequeue(self, name: str) -> Any:
         await pause()
         elements = self.elements.get(name, [])
-        if not elements or self.sins("hides"):
+        if not elements or self.bugs("hides"):
             raise Definite("empty")
-        element = elements[-1] if self.sins("overtakes") else elements[0]
-        if self.answer_lost():  # it stays in the queue, because it was not acknowledged
+        element = elements[-1] if self.bugs("overtakes") else elements[0]
+        # The element stays in the queue, because it was not acknowledged.
+        if self.response_lost():
             raise Taken("unacknowledged", [element])
-        if not self.sins("repeats"):
+        if not self.bugs("repeats"):
             elements.remove(element)
         await pause()
         return element
@@ -67,7 +68,7 @@ class Queues:
 
 
 class Client(QueueClient):
-    """Ends operations as a worker does."""
+    """Converts errors to completions, as a worker does."""
 
     async def open(self, node: str) -> Any:
         return Client(self._opener, await self._opener(node))
@@ -81,7 +82,7 @@ class Client(QueueClient):
 
 
 @pytest.mark.parametrize(
-    ("promise", "sin", "kinds"),
+    ("promise", "bug", "kinds"),
     [
         ("", "", set()),
         ("", "forgets", {"lost-element"}),
@@ -95,21 +96,21 @@ class Client(QueueClient):
         ("at-least-once", "forgets", {"lost-element"}),
     ],
 )
-def test_a_system_s_own_queues_are_held_to_their_promise(
-    promise: str, sin: str, kinds: set[str]
+def test_native_queues_are_checked_against_their_declared_guarantee(
+    promise: str, bug: str, kinds: set[str]
 ) -> None:
     spec = TestSpec(workload="queue", vocabulary="queue", level=promise)
     for seed in range(3):
         workload = msgspec.structs.replace(queue(spec), client=Client)
-        database: Any = Queues(seed, sin)
+        database: Any = Queues(seed, bug)
         history = run_workload(workload, database, seed=seed, ops=400)
         result = compose(workload.checkers).check(history, {}, Budget(10))
         assert {anomaly.kind for anomaly in result.anomalies} == kinds, result.summary
         assert {op.f for op in history if op.type == "ok"} == set(workload.functions)
 
 
-def test_the_first_queues_are_there_before_the_test() -> None:
-    """Servers may not sync the metadata of a new queue at once."""
+def test_the_first_queues_are_declared_during_setup() -> None:
+    """A server might not sync the metadata of a new queue immediately."""
     names = []
 
     class Session:

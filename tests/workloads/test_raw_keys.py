@@ -1,4 +1,4 @@
-"""The workloads on raw keys: their generators and clients, without a cluster."""
+"""The generators and clients of the raw-key workloads, tested without a cluster."""
 
 from __future__ import annotations
 
@@ -31,22 +31,22 @@ def workload_of(name: str, **options: Any) -> Workload:
 
 
 class Session:
-    """A Kv session over a dict.
+    """A Kv session backed by a dict.
 
     Args:
-        meddle: runs before each compare-and-swap.
-        tells: a mismatch reports the current value.
+        interfere: called before each compare-and-swap.
+        reports_value: whether a mismatch reports the current value.
     """
 
     def __init__(
         self,
-        meddle: Callable[[dict[str, Any]], None] = lambda data: None,
+        interfere: Callable[[dict[str, Any]], None] = lambda data: None,
         *,
-        tells: bool = True,
+        reports_value: bool = True,
     ) -> None:
-        self.tells = tells
+        self.reports_value = reports_value
         self.data: dict[str, Any] = {}
-        self.meddle = meddle
+        self.interfere = interfere
         self.swaps = 0
         self.closed = False
 
@@ -61,9 +61,9 @@ class Session:
 
     async def cas(self, key: str, old: Any, new: Any) -> None:
         self.swaps += 1
-        self.meddle(self.data)
+        self.interfere(self.data)
         if self.data.get(key) != old:
-            observation = {"observed": self.data.get(key)} if self.tells else {}
+            observation = {"observed": self.data.get(key)} if self.reports_value else {}
             raise Definite("cas-mismatch", **observation)
         self.data[key] = new
 
@@ -72,7 +72,7 @@ class Session:
 
 
 def do(workload: Workload, session: Session, *ops: tuple[str, Any]) -> list[Any]:
-    """The results of operations on key 7, one after another."""
+    """Run operations on key 7 in sequence, and return their results."""
 
     async def open_session(node: str) -> Session:
         return session
@@ -91,7 +91,7 @@ def do(workload: Workload, session: Session, *ops: tuple[str, Any]) -> list[Any]
 
 
 def simulate_workload(workload: Workload, *, ops: int = 3000, seed: int = 1) -> History:
-    """The workload on a dict that applies each operation at once, with some mismatches."""
+    """Simulate the workload on a dict that applies each operation atomically."""
     data: dict[Any, Any] = {}
 
     def completion(op: Op, draws: Stream) -> tuple[int, Op]:
@@ -126,7 +126,8 @@ def simulate_workload(workload: Workload, *, ops: int = 3000, seed: int = 1) -> 
     )
 
 
-# --- what all of them promise ------------------------------------------------------------------------
+# --- properties of all raw-key workloads
+# -------------------------------------------------------------
 
 
 @pytest.mark.parametrize("name", NAMES)
@@ -141,7 +142,7 @@ def test_an_atomic_store_is_valid_and_nothing_is_vacuous(name: str) -> None:
 
 @pytest.mark.parametrize("name", NAMES)
 def test_the_same_seed_draws_the_same_operations(name: str) -> None:
-    workload = workload_of(name)  # its generator is a value, and can be played again
+    workload = workload_of(name)  # generators are immutable, so they can be replayed
     assert simulate_workload(workload, ops=300) == simulate_workload(workload, ops=300)
     if name != "unique-ids":
         assert simulate_workload(workload, ops=300) != simulate_workload(
@@ -150,33 +151,34 @@ def test_the_same_seed_draws_the_same_operations(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", NAMES)
-def test_an_operation_of_another_workload_is_a_mistake(name: str) -> None:
+def test_unknown_operations_and_unopened_clients_raise_harness_errors(name: str) -> None:
     with pytest.raises(HarnessError, match="'frobnicate'"):
         do(workload_of(name), Session(), ("frobnicate", 1))
     unopened = workload_of(name).client(lambda node: None)
-    with pytest.raises(HarnessError, match="not opened"):
+    with pytest.raises(HarnessError, match="has not been opened"):
         asyncio.run(unopened.invoke(Op(process=0, type="invoke", f="read")))
 
 
-# --- changes by compare-and-swap -------------------------------------------------------------------
+# --- compare-and-swap updates
+# ----------------------------------------------------------------------
 
 
 def increment(session: Session, *, tries: int = 5) -> Any:
     return asyncio.run(change(session, "k", lambda old: (old or 0) + 1, tries=tries))  # type: ignore[arg-type]
 
 
-@pytest.mark.parametrize("tells", [True, False])
-def test_a_change_that_others_are_faster_than_is_tried_again(tells: bool) -> None:
+@pytest.mark.parametrize("reports_value", [True, False])
+def test_an_update_that_loses_a_race_is_retried(reports_value: bool) -> None:
     def faster(data: dict[str, Any]) -> None:
         if session.swaps < 3:
             data["k"] = 10 * session.swaps
 
-    session = Session(faster, tells=tells)
+    session = Session(faster, reports_value=reports_value)
     assert increment(session) == 21
     assert session.swaps == 3
 
 
-def test_a_change_that_is_always_too_late_says_so_and_changes_nothing() -> None:
+def test_an_update_that_loses_every_race_fails_as_contended() -> None:
     def faster(data: dict[str, Any]) -> None:
         data["k"] = 100 + session.swaps
 
@@ -186,7 +188,7 @@ def test_a_change_that_is_always_too_late_says_so_and_changes_nothing() -> None:
     assert (refused.value.code, session.swaps, session.data) == ("contended", 4, {"k": 104})
 
 
-def test_a_change_of_unknown_outcome_is_not_repeated() -> None:
+def test_an_update_with_an_unknown_outcome_is_not_retried() -> None:
     def lost(data: dict[str, Any]) -> None:
         raise Undetermined("timeout")
 
@@ -196,7 +198,7 @@ def test_a_change_of_unknown_outcome_is_not_repeated() -> None:
     assert session.swaps == 1
 
 
-def test_a_refusal_is_passed_on() -> None:
+def test_other_rejections_are_propagated() -> None:
     def refused(data: dict[str, Any]) -> None:
         raise Definite("no-leader")
 
@@ -206,10 +208,11 @@ def test_a_refusal_is_passed_on() -> None:
     assert session.swaps == 1
 
 
-# --- each of them ----------------------------------------------------------------------------------
+# --- individual workloads
+# --------------------------------------------------------------------------
 
 
-def test_a_set_is_a_list_that_grows() -> None:
+def test_a_set_is_stored_as_a_growing_list() -> None:
     session = Session()
     results = do(
         workload_of("set"), session, ("read", None), ("add", 1), ("add", 2), ("read", None)
@@ -218,7 +221,7 @@ def test_a_set_is_a_list_that_grows() -> None:
     assert session.closed
 
 
-def test_ids_are_the_values_of_counters_that_share_none() -> None:
+def test_ids_come_from_counters_with_disjoint_values() -> None:
     session = Session()
 
     async def open_session(node: str) -> Session:
@@ -233,7 +236,7 @@ def test_ids_are_the_values_of_counters_that_share_none() -> None:
     assert session.data == {"ids-0": 6, "ids-1": 4, "ids-2": 2}
 
 
-def test_kv_operations() -> None:
+def test_kv_operations_return_the_expected_values() -> None:
     session = Session()
     results = do(
         workload_of("kv"), session, ("append", "+1"), ("read", None), ("write", "w2"), ("append", "+3"),
@@ -244,14 +247,14 @@ def test_kv_operations() -> None:
         do(workload_of("kv"), session, ("cas", ["w2", "c5"]))
 
 
-def test_a_cas_asks_for_what_was_last_seen_and_so_mostly_succeeds() -> None:
+def test_a_cas_expects_the_last_known_value_and_usually_succeeds() -> None:
     ends = Counter(op.type for op in simulate_workload(workload_of("kv")) if op.f == "cas")
     assert ends["ok"] > 5 * ends["fail"] > 0 or ends["fail"] == 0
     assert ends["ok"] > 200
 
 
 @pytest.mark.parametrize("name", ["register", "set", "kv"])
-def test_every_change_brings_a_value_of_its_own(name: str) -> None:
+def test_every_update_uses_a_unique_value(name: str) -> None:
     written = [
         op.value[1] if op.f == "cas" else op.value
         for op in simulate_workload(workload_of(name))
@@ -260,7 +263,7 @@ def test_every_change_brings_a_value_of_its_own(name: str) -> None:
     assert len(set(written)) == len(written) > 1000
 
 
-def test_options_say_how_often_it_reads_and_over_how_many_values() -> None:
+def test_options_set_the_read_fraction_and_the_number_of_values() -> None:
     kinds = Counter(
         op.f for op in simulate_workload(workload_of("register", **{"read-share": 0.8}))
     )
@@ -306,13 +309,13 @@ def test_a_key_is_retired_after_twenty_crashed_processes() -> None:
         ("eventual", {"staleness", "convergence", "durability"}),
     ],
 )
-def test_the_promise_chooses_what_is_judged(promise: str, checkers: set[str]) -> None:
+def test_the_promise_option_selects_the_checkers(promise: str, checkers: set[str]) -> None:
     workload = workload_of("register", promise=promise)
     assert set(workload.checkers) == checkers
     assert isinstance(workload.final_generator, FinalReadsByAll) == (len(checkers) > 1)
 
 
-def test_a_bound_belongs_to_bounded_staleness() -> None:
+def test_the_staleness_bound_applies_only_to_bounded_staleness() -> None:
     stale = History(
         Op(process=p, type=kind, f=f, key=0, value=value, time_ns=n * 10**9)  # type: ignore[arg-type]
         for n, (p, kind, f, value) in enumerate(
@@ -327,7 +330,9 @@ def test_a_bound_belongs_to_bounded_staleness() -> None:
 
 
 @pytest.mark.parametrize(("linearizable", "verdict"), [(True, "invalid"), (False, "valid")])
-def test_a_set_may_be_asked_for_less(linearizable: bool, verdict: str) -> None:
+def test_stale_set_reads_are_allowed_if_linearizable_is_false(
+    linearizable: bool, verdict: str
+) -> None:
     history = History(
         Op(process=p, type=kind, f=f, key=0, value=value)  # type: ignore[arg-type]
         for p, kind, f, value in [
@@ -342,15 +347,15 @@ def test_a_set_may_be_asked_for_less(linearizable: bool, verdict: str) -> None:
 @pytest.mark.parametrize(
     ("name", "value", "text"),
     [
-        ("promise", "eventuall", "one of linearizable, bounded-staleness, eventual is needed"),
-        ("promise", True, "one of linearizable, bounded-staleness, eventual is needed"),
-        ("linearizable", 2, "one of true, false is needed"),
-        ("tries", 0, "a whole number from 1"),
+        ("promise", "eventuall", "expected linearizable, bounded-staleness or eventual"),
+        ("promise", True, "expected linearizable, bounded-staleness or eventual"),
+        ("linearizable", 2, "expected true or false"),
+        ("tries", 0, "an integer from 1"),
         ("staleness-bound", -1, "a number from 0"),
         ("converge-seconds", "soon", "a number from 0"),
     ],
 )
-def test_options_that_make_no_sense_are_refused(name: str, value: Any, text: str) -> None:
+def test_invalid_option_values_are_rejected(name: str, value: Any, text: str) -> None:
     with pytest.raises(RequestError, match=text):
         builtin().options[name].check(name, value)
 
@@ -363,7 +368,7 @@ READERS = [(FinalReads(keys=3, retries=50), 1), (FinalReadsByAll(keys=3, retries
 
 
 def final_reads(generator: Any, ends: Callable[[Op, int], str] = lambda op, n: "ok") -> Any:
-    """The final reads of four workers; ``ends`` returns the type of the n-th completion for a key."""
+    """Simulate the final reads of four workers. ``ends`` gives the type of a key's nth completion."""
     reads: Counter[Any] = Counter()
 
     def completion(op: Op, draws: Stream) -> tuple[int, Op]:
@@ -379,7 +384,7 @@ def final_reads(generator: Any, ends: Callable[[Op, int], str] = lambda op, n: "
 
 @pytest.mark.parametrize(("generator", "readers"), READERS)
 @pytest.mark.parametrize("kind", ["fail", "info"])
-def test_each_reads_each_key_and_again_what_came_to_nothing(
+def test_final_reads_cover_every_key_and_retry_failures(
     generator: Any, readers: int, kind: str
 ) -> None:
     history = final_reads(generator, lambda op, n: kind if n == 1 and op.key == 1 else "ok")
@@ -390,18 +395,18 @@ def test_each_reads_each_key_and_again_what_came_to_nothing(
 
 
 @pytest.mark.parametrize(("generator", "readers"), READERS)
-def test_a_dead_system_ends_it(generator: Any, readers: int) -> None:
+def test_final_reads_end_if_the_system_is_down(generator: Any, readers: int) -> None:
     history = final_reads(generator, lambda op, n: "fail")
     assert sum(op.type == "fail" for op in history) == 3 * readers + 50
 
 
-def test_it_waits_after_the_last_event() -> None:
+def test_final_reads_wait_after_the_last_event() -> None:
     generator = FinalReadsByAll(keys=3, wait_ns=2_000_000_000, last_ns=5_000_000_000)
     assert min(op.time_ns for op in final_reads(generator)) == 7_000_000_000
 
 
 @pytest.mark.parametrize("generator", [FinalReads(), FinalReadsByAll()])
-def test_it_learns_keys_and_times_from_events(generator: Any) -> None:
+def test_final_reads_collect_keys_and_times_from_events(generator: Any) -> None:
     for time_ns, key in ((5, 0), (9, 3), (7, None)):
         event = Op(process=0, type="ok", f="add", key=key, value=1, time_ns=time_ns)
         generator = generator.update({}, None, event)

@@ -1,4 +1,4 @@
-"""All transactional workloads on the database in memory, with and without bugs."""
+"""Runs all transactional workloads on the in-memory database, with and without bugs."""
 
 from __future__ import annotations
 
@@ -43,8 +43,8 @@ MAKERS = {
     "queue": queue,
     "txn-set": txn_set,
 }
-REFUSING = ("long-fork", "lock", "queue")
-"""Workloads that refuse levels at which updates may be lost."""
+REJECTING = ("long-fork", "lock", "queue")
+"""Workloads that reject levels that allow lost updates."""
 
 LEVELS: dict[str, dict[str, Any]] = {
     "optimistic": {},
@@ -81,7 +81,7 @@ def run(
 @pytest.mark.parametrize("level", LEVELS)
 @pytest.mark.parametrize("name", MAKERS)
 def test_a_correct_database_is_valid_and_not_vacuous(name: str, level: str) -> None:
-    if name in REFUSING and level in ("mixed", "read-committed"):
+    if name in REJECTING and level in ("mixed", "read-committed"):
         with pytest.raises(RequestError, match="allows lost updates"):
             make_workload(name, **LEVELS[level])
         return
@@ -112,9 +112,7 @@ def test_write_skew_occurs_only_under_snapshots_and_is_reported_as_allowed() -> 
     )
 
 
-def test_a_bank_of_pessimistic_transactions_without_locking_reads_loses_money_lawfully() -> (
-    None
-):
+def test_a_bank_without_locking_reads_is_allowed_to_lose_money() -> None:
     wrong_totals = 0
     for seed in range(4):
         _, result = run("bank", LEVELS["mixed"], seed=seed, ops=250)
@@ -124,7 +122,7 @@ def test_a_bank_of_pessimistic_transactions_without_locking_reads_loses_money_la
 
 
 @pytest.mark.parametrize(
-    ("name", "level", "sin", "kinds"),
+    ("name", "level", "bug", "kinds"),
     [
         ("bank", "optimistic", "no-conflict-check", {"wrong-total"}),
         ("bank", "optimistic", "half", {"wrong-total"}),
@@ -141,17 +139,17 @@ def test_a_bank_of_pessimistic_transactions_without_locking_reads_loses_money_la
         ("txn-set", "optimistic", "lost-ack", {"lost-element", "lost"}),
     ],
 )
-def test_a_broken_database_is_found_by_the_workload_s_own_checker(
-    name: str, level: str, sin: str, kinds: set[str]
+def test_each_workload_checker_detects_a_broken_database(
+    name: str, level: str, bug: str, kinds: set[str]
 ) -> None:
     own_checker = next(iter(make_workload(name).checkers))
     found: set[str] = set()
     both_invalid = 0
     for seed in range(6):
-        _, result = run(name, LEVELS[level], seed=seed, ops=300, sins=(sin,), sin_chance=0.5)
+        _, result = run(name, LEVELS[level], seed=seed, ops=300, bugs=(bug,), bug_chance=0.5)
         own_result = result.checkers[own_checker]
         found |= {anomaly.kind for anomaly in own_result.anomalies}
         both_invalid += own_result.verdict == result.checkers["timestamps"].verdict == INVALID
         if found & kinds and both_invalid:
             return
-    raise AssertionError((found, "or the replay did not see it"))
+    raise AssertionError((found, "or the timestamp replay missed the bug"))

@@ -1,4 +1,4 @@
-"""How the options of a test become those of each transaction."""
+"""How the options of a test determine the options of each transaction."""
 
 from collections import Counter
 
@@ -11,8 +11,8 @@ MIXED = TxnWorkloadOptions(txn_mode="both", commit_path="mixed")
 
 
 @pytest.mark.parametrize("first_index", [0, 1])
-def test_a_steady_load_has_each_mode_with_each_commit_path(first_index):
-    """If invocations and completions alternate, all invocations have even indexes, or all odd ones."""
+def test_a_steady_load_combines_every_mode_with_every_commit_path(first_index):
+    """If invocations and completions alternate, all invocation indexes have the same parity."""
     ops = [
         Op(index=index, process=0, type="invoke", f="transfer")
         for index in range(first_index, 400, 2)

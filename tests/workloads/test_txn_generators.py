@@ -11,7 +11,7 @@ import msgspec
 from splitbrain.env.random import Stream
 from splitbrain.harness.generator import clients, limit, simulate
 from splitbrain.history.op import Op
-from splitbrain.workloads.lock import give_back
+from splitbrain.workloads.lock import release_held_locks
 from splitbrain.workloads.snapshots import at_older_versions
 from splitbrain.workloads.txn_keys import FinalTxns, SlidingTxns, final_by_key
 
@@ -35,7 +35,7 @@ def final_ops(
     return simulate(clients(generator), completion=completion, concurrency=4, seed=1)
 
 
-def test_every_key_gets_as_much_as_the_others_and_is_retired() -> None:
+def test_keys_are_used_evenly_and_then_retired() -> None:
     generator = SlidingTxns(draw=draw_operation, width=3, life=10)
     ops = [op for op in simulate(clients(limit(600, generator)), seed=1) if op.type == "invoke"]
     assert len({op.value for op in ops}) == 600
@@ -54,7 +54,7 @@ def test_all_keys_are_read_and_then_every_node_is_dumped_by_its_own_worker() -> 
     assert [op.f for op in done] == ["read"] * 7 + ["dump"] * 3
 
 
-def test_fewer_workers_than_nodes_dump_them_all() -> None:
+def test_all_nodes_are_dumped_with_fewer_workers_than_nodes() -> None:
     names = ["n1", "n2", "n3", "n4", "n5"]
     attempts: Counter[str | None] = Counter()
 
@@ -75,7 +75,7 @@ def test_fewer_workers_than_nodes_dump_them_all() -> None:
         "n3",
         "n4",
         "n5",
-    ]  # "": the worker's own
+    ]  # "" stands for the worker's own node
 
 
 def test_failed_final_operations_are_retried_up_to_a_limit() -> None:
@@ -93,7 +93,7 @@ def test_failed_final_operations_are_retried_up_to_a_limit() -> None:
     assert sum(op.f == "dump" and op.type == "invoke" for op in no_dump) == 3
 
 
-def test_final_reads_learn_their_keys_and_take_several_at_once() -> None:
+def test_final_reads_collect_their_keys_and_read_them_in_chunks() -> None:
     generator: Any = FinalTxns(
         read=lambda keys: ("txn", None, [["r", key, None] for key in keys]),
         keys_of=lambda op: [key for _, key, _ in op.value],
@@ -108,8 +108,8 @@ def test_final_reads_learn_their_keys_and_take_several_at_once() -> None:
     assert [[key for _, key, _ in op.value] for op in ops] == [[1, 3, 4, 5], [9]]
 
 
-def test_a_holder_gives_its_lock_back_with_its_next_operation() -> None:
-    generator = give_back(SlidingTxns(draw=draw_operation, width=2))
+def test_a_holder_releases_its_lock_in_its_next_operation() -> None:
+    generator = release_held_locks(SlidingTxns(draw=draw_operation, width=2))
     history = simulate(clients(limit(200, generator)), concurrency=3, seed=2, max_ops=500)
     locks: dict[int, tuple[Any, Any]] = {}
     for op in history:
@@ -124,7 +124,7 @@ def test_a_holder_gives_its_lock_back_with_its_next_operation() -> None:
 
 
 def read_and_write(stay_s: float = 0.0) -> list[Op]:
-    """The start timestamp of a transaction is the time at which it began, plus one."""
+    """Simulate writes and reads. Each start timestamp is the invocation time plus one."""
 
     def kinds(stream: Stream, keys: tuple[int, ...], unique: int) -> tuple[str, Any, Any, int]:
         return stream.choice(("write", "read-at")), keys[0], None, unique
@@ -137,7 +137,7 @@ def read_and_write(stay_s: float = 0.0) -> list[Op]:
     return list(simulate(clients(limit(100, generator)), completion=completion, seed=1))
 
 
-def test_older_versions_are_those_of_transactions_that_ended() -> None:
+def test_older_versions_are_timestamps_of_finished_transactions() -> None:
     committed: set[int] = set()
     reads = 0
     for op in read_and_write():
@@ -149,7 +149,7 @@ def test_older_versions_are_those_of_transactions_that_ended() -> None:
     assert reads > 30
 
 
-def test_a_report_stays_with_the_version_that_was_the_newest_when_it_began() -> None:
+def test_reads_keep_the_same_version_for_the_stay_period() -> None:
     newest = version = since_ns = reports = 0
     for op in read_and_write(stay_s=100e-9):
         if op.type == "ok" and op.f == "write":

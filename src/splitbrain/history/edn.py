@@ -1,19 +1,20 @@
-r"""Reads and writes the EDN histories of Jepsen and Knossos without loss.
+r"""Losslessly reads and writes the EDN histories of Jepsen and Knossos.
 
-A history is a vector or list of maps, or maps one after another:
+A history is a vector or list of maps, or simply a sequence of maps:
 
     {:process 0, :type :invoke, :f :write, :value [7 3], :time 12000, :index 0}
     {:process :nemesis, :type :info, :f :start-partition, :value nil}
 
-``edn_ops`` converts between a map and an op.  Two properties hold:
+``edn_ops`` converts between maps and ops. Both round trips are lossless:
 
-- ``read_edn`` returns each op that ``write_edn`` wrote, with all its fields;
-- ``write_edn`` writes each map that ``read_edn`` read, as the same EDN data, even if the history was
-  stored as JSON lines in between.  Text around the maps (a bracket, comments, blanks) is not kept.
+- ``read_edn`` returns each op that ``write_edn`` wrote, with all of its fields.
+- ``write_edn`` writes each map that ``read_edn`` read as the same EDN data, even if the history was
+  stored as JSON lines in between. Brackets, comments and whitespace around the maps are not
+  preserved.
 
-Files of other programs do not say whether their values are tuples of ``jepsen.independent`` (the
-value of a cas looks the same), hence the flag ``independent``; ``formats`` recognises tuples by the
-invocations of reads.
+Files from other programs do not state whether their values are ``jepsen.independent`` tuples, and
+the value of a cas looks the same. The ``independent`` flag specifies this, and ``formats`` detects
+it from the invocations of reads.
 """
 
 from __future__ import annotations
@@ -52,36 +53,36 @@ _BATCH: Final = 4096
 
 
 def parse_all(text: str) -> list[Any]:
-    r"""All values of a text, converted to JSON-able values.
+    r"""Parse all values in a text and convert them to JSON-compatible values.
 
     >>> parse_all('[:a "b\\n" nil #{2 1}] ; comment')
     [['a', 'b\n', None, [1, 2]]]
 
     Raises:
-        EdnError: the text is malformed; names the line.
+        EdnError: the text is malformed. The error includes the line number.
     """
     return [plain(value) for value in Reader.of(text).values()]
 
 
 def read_edn(path: str | os.PathLike[str], *, independent: bool = False) -> History:
-    """Read a Jepsen or Knossos history, with the events in the order of the file.
+    """Read a Jepsen or Knossos history, keeping the events in file order.
 
     Args:
-        independent: whether the value of each client operation is ``[key value]``, even without
-            ``:independent true`` in the file.
+        independent: whether to treat the value of each client operation as ``[key value]``, even
+            without ``:independent true`` in the file.
 
     Raises:
-        MalformedFile: the file is not EDN, or its maps are no operations or no valid history.
+        MalformedFile: the file is not valid EDN, or its maps do not form a valid history.
     """
     source = gather_edn(path)
     return in_file_order(split_tuples(source) if independent else source)
 
 
 def gather_edn(path: str | os.PathLike[str]) -> FileEvents:
-    """The operations of a file, in its order.
+    """Read the operations of a file, in file order.
 
     Raises:
-        MalformedFile: the file is not EDN, or a map is no operation.
+        MalformedFile: the file is not valid EDN, or a map is not an operation.
     """
     lines: list[int] = []
     indexes: list[int] = []
@@ -90,7 +91,7 @@ def gather_edn(path: str | os.PathLike[str]) -> FileEvents:
         with open_text(path) as file:
             ops = list(with_processes(_ops(Reader(file), lines, indexes, names), names))
     except UnicodeDecodeError:
-        read_text(path)  # raises an error that names the line
+        read_text(path)  # raises an error that includes the line number
         raise
     except EdnError as error:
         raise MalformedFile(path, error.line, error.problem) from error
@@ -112,9 +113,9 @@ def gather_edn(path: str | os.PathLike[str]) -> FileEvents:
 def _ops(
     reader: Reader, lines: list[int], indexes: list[int], names: ProcessNames
 ) -> Iterator[Op]:
-    """The ops one by one; adds the line of each to ``lines``, and its index in the file to ``indexes``.
+    """Yield the ops, appending each one's line to ``lines`` and its file index to ``indexes``.
 
-    The ops are the top-level values, or the elements of the first value if that is a vector or list.
+    The ops are the top-level values, or the elements of the first value if it is a vector or list.
     """
 
     def number(name: str) -> int:
@@ -141,13 +142,13 @@ def _ops(
         yield op
         token = reader.significant()
     if closer is not None and token is None:
-        raise EdnError(opening_line, "the history's bracket is not closed")
+        raise EdnError(opening_line, "the bracket that opens the history is never closed")
     if closer is not None and reader.significant() is not None:
-        raise EdnError(reader.line, "something follows the history's closing bracket")
+        raise EdnError(reader.line, "unexpected text after the history's closing bracket")
 
 
 def write_edn(path: str | os.PathLike[str], history: Iterable[Op]) -> None:
-    """Write a history to a file, replacing an old one.
+    """Write a history to a file, replacing any existing file.
 
     Raises:
         HostError: the file cannot be written.
@@ -156,11 +157,11 @@ def write_edn(path: str | os.PathLike[str], history: Iterable[Op]) -> None:
         with Path(path).open("w", encoding="utf-8", newline="") as file:
             write_lines(file, history)
     except OSError as error:
-        raise HostError(f"{path}: cannot write: {error.strerror}") from error
+        raise HostError(f"cannot write {path}: {error.strerror}") from error
 
 
 def write_lines(file: TextIO, history: Iterable[Op]) -> None:
-    """As ``write_edn``, to an open file, with a few thousand lines in memory at a time."""
+    """Write a history to an open file, holding only a few thousand lines in memory at a time."""
     ops = iter(history)
     while batch := list(islice(ops, _BATCH)):
         file.write("".join([f"{line_of_op(op)}\n" for op in batch]))

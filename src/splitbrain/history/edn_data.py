@@ -1,8 +1,9 @@
-r"""Parses and prints EDN, Clojure's data notation, without loss.
+r"""Losslessly parses and prints EDN, Clojure's data notation.
 
-EDN has more types than JSON: keywords, symbols, sets, lists, maps with keys of any type, characters,
-ratios, ``N`` and ``M`` numbers, tagged literals.  A text is parsed to Python values that keep the
-difference, and two functions convert these:
+EDN has more types than JSON: keywords, symbols, sets, lists, maps with keys of any type,
+characters, ratios, ``N`` and ``M`` numbers, and tagged literals. The parser returns Python values
+that preserve these distinctions. ``edn_text`` converts them back to EDN, and ``plain`` to
+JSON-compatible values:
 
     >>> (value,) = Reader.of(r"#{:a \x 1/2}").values()
     >>> print(edn_text(value), plain(value))
@@ -10,11 +11,11 @@ difference, and two functions convert these:
 
 | EDN | parsed to | plain |
 |---|---|---|
-| nil, true, 1, 1.5, "s" | None, True, 1, 1.5, "s" | the same |
-| :k, sym, \c, 1/2, 7N, 1.5M, ##NaN | Keyword, Atom | a string, or the number where it is exact |
-| [1 2], (1 2), #{1 2} | list, EdnList, EdnSet | a list; a set's is sorted |
-| {:a 1} | EdnMap (pairs, in order) | a dictionary; keys that are no names become their EDN text |
-| #tag v | Tagged | that of v |
+| nil, true, 1, 1.5, "s" | None, True, 1, 1.5, "s" | unchanged |
+| :k, sym, \c, 1/2, 7N, 1.5M, ##NaN | Keyword, Atom | a string, or a number if that is exact |
+| [1 2], (1 2), #{1 2} | list, EdnList, EdnSet | a list, sorted in the case of a set |
+| {:a 1} | EdnMap (ordered pairs) | a dict; keys other than names become their EDN text |
+| #tag v | Tagged | the plain value of v |
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ import msgspec
 
 
 class EdnError(ValueError):
-    """The text is not EDN; ``line`` counts from 1."""
+    """The text is not valid EDN. ``line`` starts at 1."""
 
     def __init__(self, line: int, problem: str) -> None:
         super().__init__(f"line {line}: {problem}")
@@ -40,7 +41,7 @@ class EdnError(ValueError):
 
 
 class Keyword(str):
-    """``:name``, as the string ``name``; equal to that string."""
+    """The keyword ``:name``, which compares equal to the string ``name``."""
 
     __slots__ = ()
 
@@ -49,8 +50,9 @@ class Atom(msgspec.Struct, frozen=True):
     """A symbol, character, ratio, ``N`` or ``M`` number, NaN or infinity.
 
     Attributes:
-        text: as EDN, the same for equal values.
-        plain: the closest JSON-able value; unequal atoms of one type have different ones.
+        text: the canonical EDN text.
+        plain: the closest JSON-compatible value. Unequal atoms of the same type have different
+            plain values.
     """
 
     text: str
@@ -58,28 +60,28 @@ class Atom(msgspec.Struct, frozen=True):
 
 
 class EdnList(list[Any]):
-    """``(1 2)``."""
+    """An EDN list, such as ``(1 2)``."""
 
     __slots__ = ()
 
 
 class EdnSet(list[Any]):
-    """``#{1 2}``, with the elements in their written order."""
+    """An EDN set, such as ``#{1 2}``, with the elements in the order in which they were written."""
 
     __slots__ = ()
 
 
 class EdnMap(msgspec.Struct, frozen=True):
-    """``{:a 1}`` as pairs, because keys may be of any type."""
+    """An EDN map, such as ``{:a 1}``, stored as pairs because keys may be of any type."""
 
     pairs: tuple[tuple[Any, Any], ...]
 
 
 class KeyedMap(dict[str, Any]):
-    """The plain value of a map in which some keys are not text, such as ``{0 10}``.
+    """The plain value of a map that has non-string keys, such as ``{0 10}``.
 
     Attributes:
-        original_keys: the plain value of each key, in the order of the entries.
+        original_keys: the plain value of each key, in entry order.
     """
 
     __slots__ = ("original_keys",)
@@ -87,7 +89,7 @@ class KeyedMap(dict[str, Any]):
 
 
 class Tagged(msgspec.Struct, frozen=True):
-    """``#tag value``."""
+    """A tagged literal, ``#tag value``."""
 
     tag: str
     value: Any
@@ -108,38 +110,40 @@ _INTEGER: Final = re.compile(
     r"|(?P<radix>[1-9]\d?)[rR](?P<digits>[0-9A-Za-z]+)|(?P<plain>0|[1-9]\d*))(N?)",
     re.ASCII,
 )
-"""As in Clojure: 0x12, 017 and 2r101 are integers, 08 is not."""
+"""As in Clojure, 0x12, 017 and 2r101 are integers, but 08 is not."""
 _INVALID_OCTAL: Final = re.compile(r"[+-]?0\d+N?", re.ASCII)
 _FLOAT: Final = re.compile(r"[+-]?\d+(\.\d*)?([eE][+-]?\d+)?(M?)", re.ASCII)
 _RATIO: Final = re.compile(r"[+-]?\d+/\d+", re.ASCII)
 _NUMBER_START: Final = re.compile(r"[+-]?\d", re.ASCII)
 _LONG_LIMIT: Final = 1 << 63
 _DIGITS_MAX: Final = 4000
-"""Python does not convert many more digits to a number."""
+"""Slightly below Python's limit on the number of digits that it converts to an integer."""
 
 
 def atom(text: str) -> Any:
-    """The value of a word that is no string, character, tag or bracket.
+    """Parse a token that is not a string, character, tag or bracket.
 
     Raises:
-        ValueError: it has no value; the message says why.
+        ValueError: the token is invalid.
     """
     if text in _LITERALS:
         return _LITERALS[text]
     if text[0] == ":":
         if text in (":", "::") or text.startswith("::"):
-            raise ValueError(f"not a keyword: {text[:40]}")
+            raise ValueError(f"invalid keyword {text[:40]}")
         return Keyword(text[1:])
     if _NUMBER_START.match(text):
         return _number(text)
     if text[0] in "#^@`~'" or text.endswith(":"):
-        raise ValueError(f"not EDN: {text[:40]}")
+        raise ValueError(f"invalid EDN token {text[:40]}")
     return Atom(text, text)
 
 
 def _number(text: str) -> Any:
     if len(text) > _DIGITS_MAX:
-        raise ValueError(f"a number of {len(text)} digits; at most {_DIGITS_MAX} are read")
+        raise ValueError(
+            f"a number has {len(text)} digits, but at most {_DIGITS_MAX} are supported"
+        )
     if match := _INTEGER.fullmatch(text):
         number = _integer(match)
         is_long = -_LONG_LIMIT <= number < _LONG_LIMIT
@@ -147,18 +151,22 @@ def _number(text: str) -> Any:
             Atom(f"{number}N", number) if text[-1] == "N" and match[7] and is_long else number
         )
     if _INVALID_OCTAL.fullmatch(text):
-        raise ValueError(f"not a number: {text[:40]} (after a 0 come octal digits)")
+        raise ValueError(
+            f"invalid number {text[:40]}: a leading 0 must be followed by octal digits"
+        )
     if match := _FLOAT.fullmatch(text):
         if match[3]:
             return _decimal(text[:-1])
         if math.isinf(float(text)):
-            raise ValueError(f"a number too large for 64 bits: {text[:40]} (write it with M)")
+            raise ValueError(
+                f"the number {text[:40]} is too large for a 64-bit float. Add the suffix M"
+            )
         return float(text)
     if _RATIO.fullmatch(text) and int(text.partition("/")[2]):
         ratio = Fraction(text)
         canonical = str(ratio)
         return ratio.numerator if ratio.denominator == 1 else Atom(canonical, canonical)
-    raise ValueError(f"not a number: {text[:40]}")
+    raise ValueError(f"invalid number {text[:40]}")
 
 
 def _integer(match: re.Match[str]) -> int:
@@ -167,11 +175,14 @@ def _integer(match: re.Match[str]) -> int:
     try:
         return int(match[1] + digits, base)
     except ValueError:
-        raise ValueError(f"not a number: {match[0][:40]}") from None
+        raise ValueError(f"invalid number {match[0][:40]}") from None
 
 
 def _decimal(text: str) -> Atom:
-    """Has a float value only if that is exact; 1.1M and 1.1000000000000000001M differ."""
+    """Parse a decimal, whose plain value is a float only if that is exact.
+
+    This keeps 1.1M and 1.1000000000000000001M distinct.
+    """
     as_float = float(text)
     is_exact = math.isfinite(as_float) and Decimal(repr(as_float)) == Decimal(text)
     return Atom(f"{text}M", as_float if is_exact else f"{text}M")
@@ -185,10 +196,10 @@ _CODE: Final = re.compile(r"u[0-9A-Fa-f]{4}")
 
 
 def character(name: str) -> Atom:
-    r"""The character written as a backslash and ``name``.
+    r"""Return the character that is written as a backslash followed by ``name``.
 
     Raises:
-        ValueError: there is no such character.
+        ValueError: the name is not a valid character.
     """
     if len(name) == 1:
         letter = name
@@ -197,9 +208,9 @@ def character(name: str) -> Atom:
     elif _CODE.fullmatch(name):
         letter = chr(int(name[1:], 16))
     else:
-        raise ValueError(f"not a character: \\{name[:40]}")
+        raise ValueError(f"invalid character \\{name[:40]}")
     if "\ud800" <= letter <= "\udfff":
-        raise ValueError(f"half of a character outside 16 bits: \\{name}")
+        raise ValueError(f"invalid character \\{name}: it is half of a surrogate pair")
     name = _CHARACTER_NAMES.get(
         letter, letter if letter.isprintable() else f"u{ord(letter):04x}"
     )
@@ -215,10 +226,10 @@ _SURROGATE: Final = re.compile("[\ud800-\udfff]")
 
 
 def unquoted(text: str) -> str:
-    r"""The string of a literal without its quotes, with escapes as in Clojure and Java.
+    r"""Decode the body of a string literal, with the escapes of Clojure and Java.
 
     Raises:
-        ValueError: an unknown escape, or half of a surrogate pair.
+        ValueError: the string contains an unknown escape or an unpaired surrogate.
     """
     if "\\" not in text:
         return text
@@ -227,7 +238,7 @@ def unquoted(text: str) -> str:
         try:
             text = text.encode("utf-16", "surrogatepass").decode("utf-16")
         except UnicodeDecodeError:
-            raise ValueError("a string holds half of a \\u pair") from None
+            raise ValueError("a string contains an unpaired \\u surrogate") from None
     return text
 
 
@@ -238,12 +249,12 @@ def _unescape(match: re.Match[str]) -> str:
     if escape[0] in "01234567":
         return chr(int(escape, 8))
     if escape not in _ESCAPES:
-        raise ValueError(f"a string holds the unknown escape \\{escape}")
+        raise ValueError(f"a string contains the unknown escape \\{escape}")
     return _ESCAPES[escape]
 
 
 def quoted(text: str) -> str:
-    r"""A string as EDN.
+    r"""Format a string as EDN.
 
     >>> print(quoted('a "b"\n\x00'))
     "a \"b\"\n\u0000"
@@ -262,7 +273,7 @@ def _escape_char(match: re.Match[str]) -> str:
 # --- reading ------------------------------------------------------------------------------------
 
 Token = tuple[str, str]
-"""Kind and text."""
+"""The kind and the text of a token."""
 
 _TOKEN: Final = re.compile(
     r"""
@@ -284,16 +295,16 @@ _BLOCK: Final = 1 << 20
 
 
 class Reader:
-    """The tokens and values of a text, each with its line.
+    """Reads the tokens and values of a text, and tracks line numbers.
 
         >>> list(Reader.of('1 [:a #_ left-out "b"]').values())
         [1, ['a', 'b']]
 
     Args:
-        source: read in blocks, so that a file need not fit into memory.
+        source: the text. It is read in blocks, so a file does not have to fit in memory.
 
     Attributes:
-        line: where the last token began, from 1.
+        line: the line on which the last token began, starting at 1.
     """
 
     def __init__(self, source: TextIO) -> None:
@@ -309,7 +320,7 @@ class Reader:
         return cls(io.StringIO(text))
 
     def _read_more(self) -> bool:
-        """Read another block, as long as the unread text, so that long strings take linear time."""
+        """Read a block at least as long as the unread text, so that long strings take linear time."""
         if self._at_end:
             return False
         unread = self._text[self._position :]
@@ -319,20 +330,20 @@ class Reader:
         return not self._at_end
 
     def ahead(self, pattern: re.Pattern[str]) -> str | None:
-        """The text that the pattern matches from the opening bracket that was the last token.
+        """Match a pattern, starting at the opening bracket that was the last token.
 
-        None also if the match needs text that was not read yet.  The pattern must end with a closing
-        bracket, so that more text cannot extend the match.
+        Return None if it does not match within the buffered text. The pattern must end with a
+        closing bracket, so that further text cannot extend the match.
         """
         match = pattern.match(self._text, self._position - 1)
         return None if match is None else match.group()
 
     def skip(self, text: str) -> None:
-        """Continue after the text that ``ahead`` returned, which has no newline."""
+        """Skip the text that ``ahead`` returned, which must not contain a newline."""
         self._position += len(text) - 1
 
     def rest(self) -> str:
-        """The unread text."""
+        """Return the unread text."""
         return self._text[self._position :] + self._source.read()
 
     def _token(self) -> Token | None:
@@ -351,12 +362,12 @@ class Reader:
                 return kind, text
         if self._position < len(self._text):
             char = self._text[self._position]
-            problem = "a string is not closed" if char == '"' else f"unexpected {char}"
+            problem = "unterminated string" if char == '"' else f"unexpected {char}"
             raise EdnError(self.line, problem)
         return None
 
     def significant(self, depth: int = 0) -> Token | None:
-        """The next token, without ``#_ value``; None at the end."""
+        """Return the next token, skipping any ``#_ value``, or None at the end of the text."""
         token = self._token()
         while token is not None and token[0] == "discard":
             self._value_after("#_", depth + 1)
@@ -364,10 +375,10 @@ class Reader:
         return token
 
     def values(self) -> Iterator[Any]:
-        """All values of the text, in order.
+        """Yield all values in the text.
 
         Raises:
-            EdnError: malformed; names the line.
+            EdnError: the text is malformed. The error includes the line number.
         """
         while (token := self.significant()) is not None:
             yield self.value(token)
@@ -375,7 +386,7 @@ class Reader:
     def value(self, token: Token, depth: int = 1) -> Any:
         kind, text = token
         if depth > _DEPTH_MAX:
-            raise EdnError(self.line, f"nested deeper than {_DEPTH_MAX}")
+            raise EdnError(self.line, f"values are nested more than {_DEPTH_MAX} levels deep")
         if kind == "open":
             return self._collection(text, depth)
         if kind == "close":
@@ -386,7 +397,7 @@ class Reader:
         try:
             if kind == "string":
                 return unquoted(text[1:-1])
-            if kind == "object":  # old versions of Clojure print objects so
+            if kind == "object":  # printed by old versions of Clojure
                 return Atom(text, text)
             return character(text[1:]) if kind == "char" else atom(text)
         except ValueError as error:
@@ -396,7 +407,7 @@ class Reader:
         line = self.line
         token = self.significant(depth)
         if token is None:
-            raise EdnError(line, f"nothing follows {prefix}")
+            raise EdnError(line, f"expected a value after {prefix}")
         return self.value(token, depth + 1)
 
     def _collection(self, opener: str, depth: int) -> Any:
@@ -405,24 +416,24 @@ class Reader:
         while True:
             token = self.significant(depth)
             if token is None:
-                raise EdnError(line, f"{opener} is not closed")
+                raise EdnError(line, f"{opener} is never closed")
             if token[0] == "close":
                 break
             items.append(self.value(token, depth + 1))
         if token[1] != closer:
-            raise EdnError(self.line, f"{token[1]} closes {opener} opened on line {line}")
+            raise EdnError(self.line, f"{token[1]} does not match the {opener} on line {line}")
         if opener == "{":
             if len(items) % 2:
                 raise EdnError(line, "a map has a key without a value")
-            _refuse_duplicates(items[::2], line, "a map has the key")
+            _reject_duplicates(items[::2], line, "a map contains the key")
             return EdnMap(tuple(zip(items[::2], items[1::2], strict=True)))
         if opener == "#{":
-            _refuse_duplicates(items, line, "a set holds")
+            _reject_duplicates(items, line, "a set contains")
             return EdnSet(items)
         return EdnList(items) if opener == "(" else items
 
 
-def _refuse_duplicates(items: list[Any], line: int, problem: str) -> None:
+def _reject_duplicates(items: list[Any], line: int, problem: str) -> None:
     texts: set[str] = set()
     for item in items:
         text = edn_text(item)
@@ -435,7 +446,7 @@ def _refuse_duplicates(items: list[Any], line: int, problem: str) -> None:
 
 
 def edn_text(value: Any) -> str:
-    r"""A parsed or JSON-able value as EDN text; strings stay strings everywhere.
+    r"""Format a parsed or JSON-compatible value as EDN. Strings are never turned into keywords.
 
     >>> edn_text({"a": [1, None, True, "x\ny"], "b": Keyword("k")})
     '{"a" [1 nil true "x\\ny"], "b" :k}'
@@ -447,7 +458,7 @@ def edn_text(value: Any) -> str:
         return _map_text(value.items())
     if isinstance(value, set | frozenset):
         return "#{" + " ".join(sorted(map(edn_text, value))) + "}"
-    raise TypeError(f"cannot be written as EDN: {type(value).__name__}")
+    raise TypeError(f"cannot write a value of type {type(value).__name__} as EDN")
 
 
 def _float_text(value: float) -> str:
@@ -486,7 +497,7 @@ _PRINTERS: Final[Mapping[type, Callable[[Any], str]]] = {
 
 
 def plain(value: Any) -> Any:
-    """The closest JSON-able value to a parsed one.
+    """Convert a parsed value to the closest JSON-compatible value.
 
     >>> plain([Keyword("a"), Atom("7N", 7), Tagged("inst", "2024-01-01"), EdnSet([10, 9])])
     ['a', 7, '2024-01-01', [9, 10]]
@@ -506,14 +517,14 @@ def plain(value: Any) -> Any:
 
 
 def _set_order(value: Any) -> tuple[bool, float, str]:
-    """Integers by size, then all other values by their text."""
+    """Sort integers by value, followed by all other values by their text."""
     if type(value) is int and abs(value) < _LONG_LIMIT:
         return (False, value, "")
     return (True, 0, repr(value))
 
 
 def _plain_map(value: EdnMap) -> dict[str, Any]:
-    """JSON has only string keys: names stay, other keys and duplicates become their EDN text."""
+    """Convert a map to string keys. Names are kept; other keys and duplicates become EDN text."""
     keys = [plain(key) for key, _ in value.pairs]
     other_texts = {
         edn_text(key)

@@ -1,28 +1,30 @@
-"""Converts one operation to an EDN map, and back, without loss.
+"""Losslessly converts between an operation and an EDN map.
 
-**Writing.**  An op becomes the map that Jepsen's own tools expect:
+**Writing.** An op becomes the map that Jepsen's tools expect:
 
     Op(index=4, time_ns=9, process=1, type="ok", f="read", key="x", value=3, ext={"term": 2})
     {:index 4, :time 9, :type :ok, :process 1, :f :read, :value ["x" 3], :independent true, :term 2}
 
-- Process -1 is ``:nemesis``.  Key and value become a tuple of ``jepsen.independent``; ``:independent
-  true``, which Jepsen ignores, marks it for our reader.
-- ``f`` is a keyword, and so is an error of one word; ``code: detail`` is ``[:code "detail"]``.
-- Strings stay strings, except the functions of micro-operations (``:append``, ``:r``) in the value of a
-  ``txn``, and the keys of maps: names become keywords, digits become numbers.
-- The entries of ``ext`` become extra keys of the map.  Those whose name is taken or no keyword stay
-  in a map ``:ext``.
+- Process -1 is ``:nemesis``. The key and value become a ``jepsen.independent`` tuple. It is marked
+  with ``:independent true``, which Jepsen ignores.
+- ``f`` and single-word errors become keywords. The error ``code: detail`` becomes ``[:code
+  "detail"]``.
+- Strings stay strings, with two exceptions. The functions of micro-operations in a ``txn`` become
+  keywords (``:append``, ``:r``). Map keys become keywords if they are names, and numbers if they
+  are digits.
+- The entries of ``ext`` become extra keys of the map. Entries whose name is reserved or is not a
+  valid keyword go into a nested ``:ext`` map.
 
-**Reading.**  Files of other programs may have values that JSON lacks: keywords, sets, ``7N``.  The op
-then has the closest JSON-able values, for the checkers, and the text of the whole map in
-``ext["edn"]``:
+**Reading.** Files from other programs may contain values that JSON cannot represent, such as
+keywords, sets and ``7N``. The op then holds the closest JSON-compatible values for the checkers,
+and the text of the whole map in ``ext["edn"]``:
 
     {:process 0, :type :ok, :f :read, :value #{:a}}
     Op(index=4, process=0, type="ok", f="read", value=["a"],
        ext={"edn": "{:process 0, :type :ok, :f :read, :value #{:a}}"})
 
-The text survives storage as JSON lines.  It is written again only if it still gives the same op, so
-not after a change of the op's value.
+This text survives storage as JSON lines. It is written back only if it still parses to the same op,
+so it is not used once the op has been modified.
 """
 
 from __future__ import annotations
@@ -48,7 +50,7 @@ from splitbrain.history.edn_data import (
 from splitbrain.history.op import NEMESIS, Op, OpType
 
 MARK: Final = "edn"
-"""The entry of ``ext`` with the original text, if the op would be written differently."""
+"""The ``ext`` entry that holds the original text, if the op would be written differently."""
 
 _NAME: Final = re.compile(r"[A-Za-z][\w*+!?<>=.-]*(?:/[A-Za-z][\w*+!?<>=.-]*)?", re.ASCII)
 _DIGITS: Final = re.compile(r"-?[1-9]\d{0,17}|0", re.ASCII)
@@ -58,16 +60,16 @@ OWN: Final = frozenset(
     {"index", "time", "type", "process", "f", "value", "key", "node", "error", "ext"}
     | {"independent", MARK}
 )
-"""Names of fields that cannot be extra keys."""
+"""Reserved field names, which cannot be used as extra keys."""
 _ENCODE: Final = msgspec.json.Encoder(order="deterministic").encode
-"""Distinguishes 1, 1.0 and true, which are equal in Python."""
+"""Used for comparisons, because it distinguishes 1, 1.0 and true, which are equal in Python."""
 
 
 # --- writing ------------------------------------------------------------------------------------
 
 
 def line_of_op(op: Op) -> str:
-    """The op as an EDN map on one line, without newline.
+    """Format an op as a single-line EDN map, without a trailing newline.
 
     >>> print(line_of_op(Op(index=3, process=-1, type="info", f="start-kill", value={"id": "k1"})))
     {:index 3, :type :info, :process :nemesis, :f :start-kill, :value {:id "k1"}}
@@ -81,18 +83,18 @@ def line_of_op(op: Op) -> str:
 
 
 def _original_text(op: Op) -> str | None:
-    """The text from which the op was read, if it was kept; it may be outdated."""
+    """Return the text from which the op was read, if it was kept. It may be outdated."""
     mark = None if op.ext is None else op.ext.get(MARK)
     if not isinstance(mark, Mapping):
         return mark if type(mark) is str else None
-    # Older histories keep the text of each field that differs, and "" for a missing one.
+    # Older histories store the text of each field that differs, with "" for a missing field.
     fields = {**fields_of_op(unmarked(op)), **mark}
     tag = fields.pop("#", "")
     return (f"#{tag} " if tag else "") + _map_text({k: v for k, v in fields.items() if v})
 
 
 def _parse_again(op: Op, text: str) -> Op | None:
-    """The op of the text, with the index and process of ``op``, and a key if ``op`` has one."""
+    """Parse the text into an op, with the index and process of ``op``, and a key if it has one."""
     new_op = quick_op(text, op.index)
     if new_op is None:
         try:
@@ -108,7 +110,7 @@ def _with_text(op: Op, text: str) -> Op:
 
 
 def unmarked(op: Op) -> Op:
-    """The op without the text from which it was read."""
+    """Return the op without the text from which it was read."""
     if op.ext is None or MARK not in op.ext:
         return op
     ext = {name: value for name, value in op.ext.items() if name != MARK}
@@ -120,7 +122,7 @@ def _map_text(fields: Mapping[str, str]) -> str:
 
 
 def fields_of_op(op: Op) -> dict[str, str]:
-    """The key and text of each entry of the op's map in EDN; a kept text counts as an extra key."""
+    """Return the entries of an op's map as EDN text. Any original text becomes an extra key."""
     nemesis = op.process == NEMESIS
     fields = {":index": str(op.index)}
     if op.time_ns != -1:
@@ -157,10 +159,10 @@ def _add_ext(ext: Mapping[str, Any], fields: dict[str, str]) -> None:
 
 
 def value_text(value: Any, *, txn: bool = False) -> str:
-    """A JSON-able value as EDN, with the keys of maps as in Clojure.
+    """Format a JSON-compatible value as EDN, with idiomatic Clojure map keys.
 
     Args:
-        txn: whether its elements are micro-operations, whose functions are keywords.
+        txn: whether the elements are micro-operations, whose functions become keywords.
 
     >>> value_text({"from": 0, "to": "a", "1": None, "a b": [True]})
     '{:from 0, :to "a", 1 nil, "a b" [true]}'
@@ -200,7 +202,7 @@ def _error_text(error: str) -> str:
 
 
 def reindexed(op: Op, index: int) -> Op:
-    """The op with another index; its original text stays the same."""
+    """Return the op with a new index, keeping its original text."""
     if op.index == index:
         return op
     moved = msgspec.structs.replace(op, index=index)
@@ -208,9 +210,9 @@ def reindexed(op: Op, index: int) -> Op:
 
 
 def split_key(op: Op) -> Op | None:
-    """The op with key and value taken from its value ``[key value]``.
+    """Split an op's ``[key value]`` value into its key and value fields.
 
-    A cas may have ``[key old new]``.  None if the value does not have that form.
+    A cas may also have ``[key old new]``. Return None if the value has neither form.
     """
     if op.key is not None or type(op.value) is not list:
         return None
@@ -242,19 +244,19 @@ def op_of_value(
     *,
     independent: bool = False,
 ) -> Op:
-    """The op of a parsed map.
+    """Convert a parsed map to an op.
 
     Args:
-        value: from ``Reader``.
+        value: a value returned by ``Reader``.
         index: the op's position in its history.
-        line: for messages.
-        names: returns a number for a process with a name, and for a transaction without a process
-            (the name is empty then); None: such events are refused.
-        independent: the value of a client's operation is ``[key value]``, unless the map itself has
-            an entry ``:independent``.
+        line: the line number for error messages.
+        names: returns a number for a named process. It is called with an empty name for a
+            transaction without a process. If None, such events are rejected.
+        independent: whether the value of a client operation is ``[key value]``, unless the map has
+            its own ``:independent`` entry.
 
     Raises:
-        EdnError: the map is no operation.
+        EdnError: the map is not an operation.
     """
     if independent:
         op = op_of_value(value, index, line, names)
@@ -262,30 +264,30 @@ def op_of_value(
             return op
         split = split_key(op)
         if split is None:
-            raise EdnError(line, "the value is not [key value]")
+            raise EdnError(line, "expected the value to be a [key value] pair")
         return split
     map_ = value.value if isinstance(value, Tagged) else value
     if not isinstance(map_, EdnMap):
-        raise EdnError(line, "not an operation: expected a map with :process, :type, :f")
+        raise EdnError(line, "not an operation: expected a map with :process, :type and :f")
     fields = _fields(map_)
-    if is_transaction(fields.get("value")):  # Elle needs neither :f nor :process
+    if is_transaction(fields.get("value")):  # Elle requires neither :f nor :process
         if fields.get("f") is None:
             fields["f"] = "txn"
         if fields.get("process") is None and names is not None:
             fields["process"] = names("")
     for name in ("process", "type", "f"):
         if name not in fields:
-            raise EdnError(line, f"the operation lacks :{name}")
+            raise EdnError(line, f"the operation is missing :{name}")
     process, time_ns = _process(fields["process"], names), _integer(fields.get("time", -1))
     kind = fields["type"] if isinstance(fields["type"], str) else None
     for name, is_valid, expected in (
         ("process", process is not None, "a number or :nemesis"),
         ("type", kind in _TYPES, ":invoke, :ok, :fail or :info"),
-        ("time", time_ns is not None, "a whole number of nanoseconds"),
+        ("time", time_ns is not None, "an integer number of nanoseconds"),
     ):
         if not is_valid:
             text = edn_text(fields[name])[:40]
-            raise EdnError(line, f":{name} is {expected}, not {text}")
+            raise EdnError(line, f"invalid value {text} for :{name}: expected {expected}")
     assert process is not None
     assert time_ns is not None
     key, plain_value, was_tuple = _key_and_value(fields, process)
@@ -307,13 +309,13 @@ def op_of_value(
 
 
 def _fields(value: EdnMap | Tagged) -> dict[str, Any]:
-    """The entries with keyword keys of a map, which may have a tag."""
+    """Return the entries with keyword keys of a map, which may be tagged."""
     map_ = value.value if isinstance(value, Tagged) else value
     return {str(key): item for key, item in map_.pairs if isinstance(key, Keyword)}
 
 
 def is_transaction(value: Any) -> bool:
-    """Whether the value is a vector of micro-operations, such as ``[[:append :x 1] [:r :y nil]]``."""
+    """Return whether a value is a vector of micro-operations, such as ``[[:append :x 1]]``."""
     return (type(value) is list and value != []) and all(
         type(micro) is list and len(micro) == 3 and micro[0] in ("r", "w", "append")
         for micro in value
@@ -321,7 +323,7 @@ def is_transaction(value: Any) -> bool:
 
 
 def original_index(value: Any) -> int:
-    """The index in a parsed map, which need not be the op's position; -1 for none."""
+    """Return the :index of a parsed map, or -1. It may differ from the op's position."""
     index = _integer(_fields(value).get("index"))
     return -1 if index is None else index
 
@@ -341,7 +343,7 @@ def _process(value: Any, names: Callable[[str], int] | None) -> int | None:
 
 
 def _key_and_value(fields: Mapping[str, Any], process: int) -> tuple[Any, Any, bool]:
-    """Key and value, and whether they were a tuple, marked by its tag or ``:independent``."""
+    """Return the key, the value, and whether a tag or ``:independent`` marked them as a tuple."""
     value: Any = fields.get("value")
     if "key" in fields:
         return plain(fields["key"]), plain(value), False
@@ -355,7 +357,7 @@ def _key_and_value(fields: Mapping[str, Any], process: int) -> tuple[Any, Any, b
 
 
 def _tagged_pair(value: Any) -> list[Any] | None:
-    """Key and value of ``#jepsen.independent.Tuple{:key 1, :value 2}`` or ``#...MapEntry[1 2]``."""
+    """Unpack ``#jepsen.independent.Tuple{:key 1, :value 2}`` or ``#...MapEntry[1 2]``."""
     if not isinstance(value, Tagged) or not value.tag.endswith(("Tuple", "MapEntry")):
         return None
     inner = value.value
@@ -366,7 +368,7 @@ def _tagged_pair(value: Any) -> list[Any] | None:
 
 
 def _ext(map_: EdnMap, fields: Mapping[str, Any], was_tuple: bool) -> dict[str, Any] | None:
-    """The extra keys and the entries of ``:ext``; None if there are neither."""
+    """Return the extra keys merged with the entries of ``:ext``, or None if there are neither."""
     nested = fields.get("ext")
     ext: dict[str, Any] = plain(nested) if isinstance(nested, EdnMap) else {}
     for key, item in map_.pairs:
@@ -394,11 +396,11 @@ def _error(value: Any) -> str | None:
 
 
 # --- fast path -----------------------------------------------------------------------------------
-# Parsing token by token takes about 150 microseconds a line.  Nearly all lines of a long history are
-# simple enough for two regular expressions, which take a tenth of that.  Both give the same op.
+# Parsing token by token takes about 150 microseconds per line. Nearly all lines of a long history
+# are simple enough for two regular expressions, which produce the same op in a tenth of the time.
 
 LINE: Final = re.compile(r'\{[^{}"\\;#()\n]*(?:"[^"\\\n]*"[^{}"\\;#()\n]*)*\}')
-"""A map without maps, sets, lists, tags, comments or escapes."""
+"""Matches a map that contains no maps, sets, lists, tags, comments or escapes."""
 
 _FIELD: Final = re.compile(
     r""" :([A-Za-z][A-Za-z0-9_-]*)[ ]
@@ -407,7 +409,7 @@ _FIELD: Final = re.compile(
     re.VERBOSE,
 )
 _NONCANONICAL_NUMBER: Final = re.compile(r"-0|[0-9]{19}")
-"""Numbers in a vector that would be written differently."""
+"""Matches numbers in a vector that would be written back differently."""
 _KEYWORD: Final = re.compile(r":([A-Za-z][A-Za-z0-9_-]*)")
 _LITERALS: Final[dict[str, Any]] = {"nil": None, "true": True, "false": False}
 _UNCOMMON_FIELDS: Final = OWN - {"index", "time", "type", "process", "f", "value"}
@@ -416,7 +418,7 @@ _UNPARSED: Final = object()
 
 
 def quick_op(text: str, index: int) -> Op | None:
-    """The op of a map's text, if that is simple and in canonical form; else None."""
+    """Parse the text of a simple map in canonical form. Return None for any other text."""
     fields = _field_texts(text)
     if fields is None:
         return None
@@ -451,7 +453,7 @@ def quick_op(text: str, index: int) -> Op | None:
 
 
 def quick_original_index(text: str) -> int:
-    """As ``original_index``, for a text that ``quick_op`` accepted."""
+    """Return the :index in a text that ``quick_op`` accepted, or -1."""
     index = _parse_literal((_field_texts(text) or {}).get("index", "nil"))
     return index if type(index) is int else -1
 
@@ -479,19 +481,19 @@ def _parse_literal(text: str) -> Any:
 
 
 def _parse_vector(text: str) -> Any:
-    """Parsed as JSON, which refuses unbalanced brackets and anything but single words and blanks."""
+    """Parse a vector as JSON, which rejects unbalanced brackets and all but simple tokens."""
     if _NONCANONICAL_NUMBER.search(text):
         return _UNPARSED
     json_text = '"'.join(_KEYWORD.split(text)) if ":" in text else text
     try:
-        check_json_depth(json_text)  # the slow path reports it
+        check_json_depth(json_text)  # the slow path reports excessive nesting
         return _DECODE(json_text.replace(" ", ",").replace("nil", "null"))
     except msgspec.DecodeError:
         return _UNPARSED
 
 
 def _is_canonical(text: str, value: Any, f: str) -> bool | None:
-    """Whether the value would be written as this text; None if that takes longer to find out.
+    """Return whether the value would be written as this text, or None if that is costly to determine.
 
     Only the functions of micro-operations are written as keywords.
     """
@@ -508,7 +510,7 @@ def _is_canonical(text: str, value: Any, f: str) -> bool | None:
 
 
 def _with_other_fields(op: Op, fields: dict[str, str]) -> Op | None:
-    """The op with its error, node, key and extra fields."""
+    """Add the error, node, key and extra fields to an op."""
     error, node = fields.pop("error", None), fields.pop("node", None)
     key, value = None, op.value
     if "independent" in fields:

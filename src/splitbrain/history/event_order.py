@@ -1,20 +1,21 @@
-"""Puts the events of a file in order.
+"""Sorts the events of a file into the order in which they happened.
 
-Other programs number their events from 1, or those of each client from 0; they may write one client's
-log after another's.  A history has its events in the order in which they happened, which is
+Other programs may number their events from 1, number each client's events from 0, or concatenate
+the logs of several clients. The order is determined by the first of these that is available:
 
-- the order of their indexes, if each event has an index of its own;
-- else that of their times;
-- else that of the lines.
+- the indexes, if every event has a unique index
+- the times
+- the order of the lines
 
-**Equal times** do not order two clients.  Within one tick of the clock invocations come before
-completions, so that operations overlap if they may have overlapped.  That is exact unless a client
-ends an operation and begins the next in one tick; for that case see ``Order.overlapping``.
+**Equal times** do not order the events of different clients. Within one clock tick, invocations are
+placed before completions, so that operations overlap whenever they could have. This is exact unless
+a client ends one operation and begins the next in the same tick. See ``Order.overlapping`` for that
+case.
 
-**The events of one client keep their order**, even if its clock was set back.  The clock was then
-right either before or after that, so there are two possible orders.  There are also two if indexes and
-times contradict each other.  ``OrderedEvents.orders`` has both, so that the checker can judge both.
-Events that cannot be ordered are refused.
+**The events of one client keep their order**, even if its clock was set back. The clock was then
+correct either before or after the jump, which gives two possible orders. There are also two if the
+indexes and times contradict each other. ``OrderedEvents.orders`` contains both, so that both can be
+checked. Events that cannot be ordered are rejected.
 """
 
 from __future__ import annotations
@@ -27,21 +28,21 @@ from splitbrain.history.file_events import FileEvents, Order, OrderedEvents, in_
 
 
 def order_events(source: FileEvents) -> OrderedEvents:
-    """The events in their possible orders.
+    """Return the possible orders of the events.
 
     Raises:
-        MalformedFile: the events are no valid history, or their order is unknown.
+        MalformedFile: the events do not form a valid history, or their order cannot be determined.
     """
     if _are_in_order(source):
         return OrderedEvents((Order(in_file_order(source)),), source.notes)
-    # It needs numpy, which takes longer to load than most files take to check.
+    # Imported lazily, because numpy takes longer to load than most files take to check.
     from splitbrain.history.reordering import possible_orders
 
     return possible_orders(source)
 
 
 def _are_in_order(source: FileEvents) -> bool:
-    """Whether indexes and times, as far as there are any, allow no order but that of the file."""
+    """Return whether any indexes and times are consistent only with the file order."""
     if not source.ops:
         return True
     times = list(map(attrgetter("time_ns"), source.ops))
@@ -55,6 +56,6 @@ def _are_in_order(source: FileEvents) -> bool:
 
 
 def _ascend(numbers: Sequence[int], precedes: Callable[[int, int], bool]) -> bool:
-    """Whether the numbers ascend, from 0 or more to what fits into 64 bits."""
+    """Return whether the numbers are ascending, non-negative and fit in 64 bits."""
     ascend = all(map(precedes, numbers, islice(numbers, 1, None)))
     return ascend and numbers[0] >= 0 and numbers[-1] < 1 << 63

@@ -1,4 +1,4 @@
-"""The events of a file as a reader returns them, before ``event_order`` puts them in order."""
+"""The events of a file as a reader returns them, before ``event_order`` sorts them."""
 
 from __future__ import annotations
 
@@ -17,7 +17,10 @@ LineAt = Callable[[int], int | None]
 
 
 def renumbered(op: Op, index: int) -> Op:
-    """The op with another index; mutated if it had none, because only the reader has seen it then."""
+    """Return the op with a new index.
+
+    An op without an index is modified in place, which is safe because only the reader has seen it.
+    """
     if op.index == -1:
         msgspec.structs.force_setattr(op, "index", index)
         return op
@@ -25,15 +28,16 @@ def renumbered(op: Op, index: int) -> Op:
 
 
 class FileEvents(msgspec.Struct, frozen=True, kw_only=True):
-    """The events of a file, in its order.
+    """The events of a file, in file order.
 
     Attributes:
-        path: of the file, for messages.
-        ops: the events; ``index`` is -1 or the position in ``ops``.
-        line_at: returns the line number of the event at a position; None if it is unknown.
-        indexes: those in the file, -1 for none; None if there are none, or they equal the positions.
-        renumber: returns an event with another index.
-        notes: for the reader of the verdict, such as a dropped line.
+        path: the path to show in messages.
+        ops: the events. Each ``index`` is -1 or the position in ``ops``.
+        line_at: returns the line number of the event at a position, or None if it is unknown.
+        indexes: the indexes recorded in the file, with -1 for a missing one. None if there are none
+            or they equal the positions.
+        renumber: returns an event with a new index.
+        notes: messages to show with the verdict, for example about a dropped line.
     """
 
     path: str | os.PathLike[str]
@@ -44,7 +48,7 @@ class FileEvents(msgspec.Struct, frozen=True, kw_only=True):
     notes: tuple[str, ...] = ()
 
     def malformed(self, position: int, problem: str) -> MalformedFile:
-        """An error that names the event at ``position``."""
+        """Return an error that identifies the event at ``position``."""
         line = self.line_at(position)
         prefix = "" if line is not None else f"operation {position + 1}: "
         return MalformedFile(self.path, line, prefix + problem)
@@ -54,9 +58,9 @@ class Order(msgspec.Struct, frozen=True, eq=False):
     """The events in one possible order.
 
     Attributes:
-        overlapping: None if operations overlap in ``history`` wherever they may have overlapped.
-            Else it returns a history in which they do, even consecutive operations of one client
-            within one tick.
+        overlapping: None if all operations that could have overlapped do overlap in ``history``.
+            Otherwise, a function that returns a history in which they do, including consecutive
+            operations of one client within the same tick.
     """
 
     history: History
@@ -64,14 +68,14 @@ class Order(msgspec.Struct, frozen=True, eq=False):
 
 
 class OrderedEvents(msgspec.Struct, frozen=True, eq=False):
-    """All possible orders of the events of a file.
+    """All possible orders of the events in a file.
 
     Attributes:
-        orders: one or two: by indexes and by times, if these contradict each other; or with the clocks
-            right before and after they were set back.
-        notes: for the reader of the verdict.
-        clocks_set_back: the clients whose times go back, and where; empty if there are none.
-        untimed: with ``clocks_set_back``, an order that ignores the times of those clients.
+        orders: one or two orders. There are two if indexes and times contradict each other, or if a
+            clock was set back and could have been correct either before or after the jump.
+        notes: messages to show with the verdict.
+        clocks_set_back: a description of which clients' times go backward and where, or "".
+        untimed: if clocks were set back, an order that ignores the times of those clients.
     """
 
     orders: tuple[Order, ...]
@@ -87,24 +91,25 @@ class OrderedEvents(msgspec.Struct, frozen=True, eq=False):
 # --- processes ----------------------------------------------------------------------------------
 
 _TEMPORARY_NUMBERS: Final = -(1 << 40)
-"""Temporary process numbers start here, and descend."""
+"""Temporary process numbers count down from this value."""
 
 
 class ProcessNames:
-    """Numbers for processes that have names.
+    """Assigns numbers to named processes.
 
-    Which numbers are free is known only at the end of the file, so until then they are temporary.
+    The unused numbers are known only at the end of the file, so temporary numbers are used until
+    then.
     """
 
     def __init__(self) -> None:
         self._numbers: dict[str, int] = {}
 
     def number(self, name: str) -> int:
-        """A temporary number for the name, until ``assign_numbers``."""
+        """Return a temporary number for the name, which ``assign_numbers`` later replaces."""
         return self._numbers.setdefault(name, _TEMPORARY_NUMBERS - len(self._numbers))
 
     def assign_numbers(self, ops: list[Op]) -> tuple[str, ...]:
-        """Replace the temporary numbers in the list by free ones; returns a note about them."""
+        """Replace the temporary numbers in ``ops`` with unused ones, and return a note about them."""
         if not self._numbers:
             return ()
         first = max([NEMESIS, *(op.process for op in ops)]) + 1
@@ -115,26 +120,26 @@ class ProcessNames:
         names = list(self._numbers)[:5]
         numbers = ", ".join(f"{name} is {first + number}" for number, name in enumerate(names))
         ellipsis = " ..." if len(self._numbers) > len(names) else ""
-        return (f"processes with names got numbers: {numbers}{ellipsis}",)
+        return (f"named processes were assigned numbers: {numbers}{ellipsis}",)
 
 
 # --- order --------------------------------------------------------------------------------------
 
 
 def in_file_order(source: FileEvents) -> History:
-    """The history in the order of the file, without regard to indexes and times.
+    """Return the history in file order, ignoring indexes and times.
 
     Raises:
-        MalformedFile: the events are no valid history.
+        MalformedFile: the events do not form a valid history.
     """
     return in_order(source, range(len(source.ops)))
 
 
 def in_order(source: FileEvents, positions: Sequence[int]) -> History:
-    """The history of the events at these positions of the file.
+    """Return the history that consists of the events at the given file positions.
 
     Raises:
-        MalformedFile: the events are no valid history.
+        MalformedFile: the events do not form a valid history.
     """
     ops, renumber = source.ops, source.renumber
     try:
@@ -153,16 +158,16 @@ NO_PROCESS: Final = -(1 << 60)
 """A temporary process number for events without a process."""
 
 _ASSUMED: Final = (
-    "it has no invocations: each transaction is assumed to begin when the previous one of its process "
-    "was completed, and the completions to be in order"
+    "the file has no invocations, so each transaction is assumed to begin when the previous "
+    "one of its process completed, and the completions are assumed to be in order"
 )
 
 
 def with_processes(ops: Iterable[Op], names: ProcessNames) -> Iterator[Op]:
-    """The events, with a process of its own for each transaction that has none.
+    """Yield the events, assigning a separate process to each transaction that has none.
 
     Raises:
-        Mispaired: two of them overlap, so that a completion could belong to either.
+        Mispaired: two such transactions overlap, so a completion could belong to either.
     """
     open_name: str | None = None
     for number, op in enumerate(ops, start=1):
@@ -171,7 +176,9 @@ def with_processes(ops: Iterable[Op], names: ProcessNames) -> Iterator[Op]:
             continue
         if op.type == "invoke" and open_name is not None:
             raise Mispaired(
-                number - 1, f"has no process, like {open_name}, which is still open"
+                number - 1,
+                f"this transaction overlaps {open_name}, and neither has a process, so their "
+                "completions cannot be matched. Add a process to each event",
             )
         name = open_name or f"operation {number}"
         open_name = name if op.type == "invoke" else None
@@ -179,19 +186,19 @@ def with_processes(ops: Iterable[Op], names: ProcessNames) -> Iterator[Op]:
 
 
 def with_invocations(source: FileEvents) -> FileEvents:
-    """The same events, with invocations added if there are only completed transactions.
+    """Add invocations to a file that contains only completed transactions.
 
-    Elle's samples have transactions without a process or an invocation:
+    Elle's sample histories have transactions without a process or an invocation:
 
         {:type :ok, :value [[:append :x 1] [:r :y [1]]]}
         {:type :ok, :value [[:append :x 2] [:append :y 1]]}
 
-    A history needs both, so the reader adds what is missing:
+    A history requires both, so the reader fills them in:
 
-    - a transaction without ``:process`` gets a client of its own; if the file has its invocation, its
-      completion is the next event without a process;
-    - if there are only completions, each transaction begins as early as possible: after the previous
-      one of the same process, or at the start.
+    - A transaction without ``:process`` gets a separate client. If the file has its invocation, its
+      completion is the next event without a process.
+    - If there are only completions, each transaction begins as early as possible, which is after
+      the previous transaction of its process or at the start of the history.
     """
     if any(op.type == "invoke" for op in source.ops):
         return source
@@ -219,7 +226,7 @@ def with_invocations(source: FileEvents) -> FileEvents:
 
 
 def _order(source: FileEvents) -> Sequence[int]:
-    """The positions in the order of the indexes, or of the times, or of the file."""
+    """Return the positions sorted by index, or else by time, or else in file order."""
     positions = range(len(source.ops))
     times = [op.time_ns for op in source.ops]
     indexes = source.indexes or ()
@@ -236,7 +243,7 @@ def _invocation(op: Op, position: int, time_ns: int) -> tuple[Op, int]:
 
 
 def _without_reads(value: Any) -> Any:
-    """The transaction without the results of its reads."""
+    """Return the transaction without the results of its reads."""
     if type(value) is not list:
         return value
     reads = [type(micro) is list and micro[:1] == ["r"] for micro in value]

@@ -1,12 +1,12 @@
-"""Reads JSON histories of other programs: an operation a line, an array, or an object with one.
+"""Reads JSON histories from other programs: JSON lines, an array, or an object with an array.
 
     # merged                                             [{"process": "a", "type": "invoke", ...},
     {"process":"client-a","type":"invoke","f":"read"}     {"process": "a", "type": "ok", ...}]
 
-``jsonl`` reads the files that splitbrain writes, and leaves others to this module.  They may have
-comments (``#``, ``//``, ``;``), blank lines, commas after operations, objects over several lines,
-numbers like 12.0 or "12", ``time`` for ``time_ns``, names for processes, and Jepsen's ``[code,
-detail]`` for an error.
+``jsonl`` reads the files that splitbrain writes, and passes all others to this module. They may
+contain comments (``#``, ``//``, ``;``), blank lines, commas after operations, multi-line objects,
+numbers such as 12.0 or "12", ``time`` instead of ``time_ns``, named processes, and errors in
+Jepsen's ``[code, detail]`` form.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ from splitbrain.history.text import text_of
 
 Fields = Mapping[str, Any]
 Entry = tuple[int | None, Any]
-"""The line, if it is known, and its value."""
+"""A line number (if known) and the value on that line."""
 
 _DECODE: Final = msgspec.json.Decoder().decode
 _COMMENT: Final = re.compile(rb"#|//|;|```")
@@ -45,14 +45,14 @@ _LEADING_BLANK: Final = re.compile(rb"(?:\s+|(?:#|//|;|```)[^\n]*)*")
 _HISTORY_FIELDS: Final = ("history", "operations", "ops", "events")
 _TYPES: Final = ("invoke", "ok", "fail", "info")
 _OWN_FIELDS: Final = frozenset({*Op.__struct_fields__, "time"})
-"""Other fields of an operation go into its ``ext``, as in EDN."""
+"""The standard fields. Any other field goes into the op's ``ext``, as in EDN."""
 
 
 def gather_foreign(data: bytes, path: str | os.PathLike[str]) -> FileEvents:
-    """The operations of a file in UTF-8.
+    """Read the operations of a UTF-8 file.
 
     Raises:
-        MalformedFile: a value is no operation; names its line.
+        MalformedFile: a value is not an operation. The error includes the line number.
     """
     ops: list[Op] = []
     lines: list[int | None] = []
@@ -85,10 +85,10 @@ def gather_foreign(data: bytes, path: str | os.PathLike[str]) -> FileEvents:
 
 
 def entries(data: bytes, path: str | os.PathLike[str]) -> Iterator[Entry]:
-    """Each value of a file, with its line; without one for the elements of an array.
+    """Yield each value in a file with its line number, which is None for array elements.
 
     Raises:
-        MalformedFile: the file is not JSON; names the line.
+        MalformedFile: the file is not valid JSON. The error includes the line number.
     """
     start = value_start(data)
     if data[start : start + 1] in (b"[", b"{"):
@@ -105,12 +105,12 @@ def entries(data: bytes, path: str | os.PathLike[str]) -> Iterator[Entry]:
 
 
 def value_start(data: bytes) -> int:
-    """The position of the first value, after comments and blanks."""
+    """Return the offset of the first value, after any comments and whitespace."""
     return cast(re.Match[bytes], _LEADING_BLANK.match(data)).end()
 
 
 def _operations_in(document: Any, path: str | os.PathLike[str]) -> list[Any]:
-    """The operations of a file that is one JSON value."""
+    """Return the operations in a file that consists of a single JSON value."""
     if isinstance(document, list):
         return document
     if not isinstance(document, dict) or document.keys() & {"process", "type", "f"}:
@@ -119,9 +119,10 @@ def _operations_in(document: Any, path: str | os.PathLike[str]) -> list[Any]:
         if isinstance(document.get(name), list):
             return cast(list[Any], document[name])
     problem = (
-        f"one object that holds no history, but {', '.join(list(document)[:5]) or 'nothing'}"
+        "the file is a single object without a list of operations (fields: "
+        f"{', '.join(list(document)[:5]) or 'none'})"
     )
-    raise MalformedFile(path, None, f'{problem}; put the operations into "history"')
+    raise MalformedFile(path, None, f'{problem}. Put the operations in a field named "history"')
 
 
 def _entries_by_line(data: bytes, path: str | os.PathLike[str]) -> Iterator[Entry]:
@@ -137,10 +138,13 @@ def _entries_by_line(data: bytes, path: str | os.PathLike[str]) -> Iterator[Entr
             if text[:1] in (b"{", b"[") and "truncated" in str(error):
                 yield from _multiline_entries(data, number, path)
                 return
-            text_of(data, path)  # raises an error if it is not UTF-8
+            text_of(data, path)  # raises an error if the file is not UTF-8
             if text.startswith(b"{'"):
-                error = "this is a printed Python dictionary; write it with json.dumps"
-            raise MalformedFile(path, number, f"not JSON: {error}") from None
+                error = (
+                    "this looks like a printed Python dictionary. Write it with json.dumps "
+                    "instead"
+                )
+            raise MalformedFile(path, number, f"invalid JSON: {error}") from None
         yield number, value
 
 
@@ -156,8 +160,8 @@ def _multiline_entries(data: bytes, line: int, path: str | os.PathLike[str]) -> 
         try:
             value, position = decode(text, start)
         except (ValueError, RecursionError) as error:
-            problem = getattr(error, "msg", "nested too deep")
-            raise MalformedFile(path, line, f"not JSON: {problem}") from None
+            problem = getattr(error, "msg", "nested too deeply")
+            raise MalformedFile(path, line, f"invalid JSON: {problem}") from None
         if isinstance(value, list):
             yield from ((None, item) for item in value)
         else:
@@ -169,23 +173,27 @@ def _multiline_entries(data: bytes, line: int, path: str | os.PathLike[str]) -> 
 
 
 def _op(value: Any, names: ProcessNames) -> Op:
-    """The op of a decoded JSON object.
+    """Convert a decoded JSON object to an op.
 
     Raises:
-        ValueError: it is no operation; the message names the field.
+        ValueError: the object is not an operation. The message identifies the field.
     """
     if not isinstance(value, dict):
         raise ValueError("expected an object with process, type and f")
     process, name = _process(value, names)
     kind = str(_required_field(value, "type")).strip().removeprefix(":").lower()
     if kind not in _TYPES:
-        raise ValueError(f"field type: it is invoke, ok, fail or info, not {value['type']!r}")
+        raise ValueError(
+            f"invalid value {value['type']!r} for field type: expected invoke, ok, fail or info"
+        )
     f = "txn" if _is_omitted(value, "f") else _required_field(value, "f")
     if not isinstance(f, str) or not f.strip():
-        raise ValueError(f"field f: it is a name such as read, not {f!r}")
+        raise ValueError(
+            f"invalid value {f!r} for field f: expected a function name such as read"
+        )
     ext = value.get("ext")
     if ext is not None and not isinstance(ext, dict):
-        raise ValueError(f"field ext: it is an object, not {ext!r}")
+        raise ValueError(f"invalid value {ext!r} for field ext: expected an object")
     extra = {key: item for key, item in value.items() if key not in _OWN_FIELDS}
     if extra:
         ext = {**extra, **(ext or {})}
@@ -206,7 +214,7 @@ def _op(value: Any, names: ProcessNames) -> Op:
 
 
 def _is_omitted(fields: Fields, name: str) -> bool:
-    """Whether the field is missing, as it may be in a transaction."""
+    """Return whether the field is missing from a transaction, where it is optional."""
     return fields.get(name) is None and is_transaction(fields.get("value"))
 
 
@@ -225,7 +233,9 @@ def _process(fields: Fields, names: ProcessNames) -> tuple[int, str | None]:
     if number is not None:
         return number, None
     if not isinstance(value, str) or not value.strip():
-        raise ValueError(f"field process: it is a number or a name, not {value!r}")
+        raise ValueError(
+            f"invalid value {value!r} for field process: expected a number or a name"
+        )
     if value.strip().removeprefix(":").lower() == "nemesis":
         return NEMESIS, None
     return names.number(value.strip()), value.strip()
@@ -235,8 +245,8 @@ def _integer_field(fields: Fields, name: str) -> int:
     value = fields.get(name)
     number = -1 if value is None or value == "" else _integer(value)
     if number is None:
-        unit = " of nanoseconds (seconds times 1e9)" if name.startswith("time") else ""
-        raise ValueError(f"field {name}: it is a whole number{unit}, not {value!r}")
+        unit = " number of nanoseconds (seconds times 1e9)" if name.startswith("time") else ""
+        raise ValueError(f"invalid value {value!r} for field {name}: expected an integer{unit}")
     return number
 
 
@@ -278,14 +288,14 @@ _UNIT_NAMES: Final = {
     10**9: "seconds",
 }
 _EPOCH_RANGE_NS: Final = (10**18, 4 * 10**18)
-"""The years 2001 to 2096 in nanoseconds since 1970."""
+"""The years 2001 to 2096, in nanoseconds since 1970."""
 _DATE: Final = re.compile(
     r"\s*(\d{4}-?\d\d-?\d\d[Tt ]\d\d:?\d\d:?\d\d)(?:[.,](\d+))?\s*([Zz]|[+-]\d\d:?\d\d)?\s*"
 )
 
 
 def find_time_field(event: Mapping[str, Any]) -> str | None:
-    """The field of an event with its time, unless that is a field of ops."""
+    """Return the name of an event's time field, or None if it needs no conversion or is absent."""
     field = next(
         (name for name in ("time_ns", "time") if event.get(name) not in (None, "")), None
     )
@@ -296,32 +306,32 @@ def find_time_field(event: Mapping[str, Any]) -> str | None:
 
 
 def set_times(ops: Sequence[Op], name: str, values: Sequence[Any]) -> tuple[str, ...]:
-    """Set the times of ops in place, from the field of that name; returns notes.
+    """Set the times of the ops in place, from the values of the named field, and return notes.
 
         {"time_ms": 12, ...}   {"timestamp": 1734757805.25, ...}
         {"ts": "2024-12-21T05:10:05.25Z", ...}
 
-    The unit follows from the name, or from numbers that are seconds, milliseconds ... since 1970.  If
-    it is unknown, the order of the events is still right, and a note says so.  Times are ignored,
-    also with a note, if some events have none.
+    The unit is inferred from the field name, or from the magnitude of Unix timestamps. If it cannot
+    be inferred, the order of the events is still correct, and a note is added. If some events have
+    no time, all times are ignored, also with a note.
     """
     try:
         times, unit = _times_and_unit(name, values)
     except ValueError as error:
-        return (f'times under "{name}" are not used: {error}',)
+        return (f'the times in field "{name}" are ignored, because {error}',)
     start_ns = min(times)
-    if start_ns >= _EPOCH_RANGE_NS[0]:  # an op's time counts from the beginning of the test
+    if start_ns >= _EPOCH_RANGE_NS[0]:  # op times are relative to the start of the test
         times = [time_ns - start_ns for time_ns in times]
     for op, time_ns in zip(ops, times, strict=True):
         msgspec.structs.force_setattr(op, "time_ns", time_ns)
-    return () if unit is None else (f'times are read from "{name}", {unit}',)
+    return () if unit is None else (f'times are read from field "{name}", {unit}',)
 
 
 def _times_and_unit(name: str, values: Sequence[Any]) -> tuple[Sequence[int], str | None]:
-    """The times, and a note on their unit if the name does not say it.
+    """Return the times, and a note about their unit if the field name does not specify it.
 
     Raises:
-        ValueError: the times cannot be compared.
+        ValueError: the times are not comparable.
     """
     if set(map(type, values)) == {str} and _DATE.fullmatch(values[0]):
         return _date_times(values), None
@@ -335,7 +345,7 @@ def _times_and_unit(name: str, values: Sequence[Any]) -> tuple[Sequence[int], st
         if _EPOCH_RANGE_NS[0] <= low * unit <= high * unit <= _EPOCH_RANGE_NS[1]:
             return _in_nanoseconds(numbers, unit), f"in {unit_name} since 1970"
     unit = 1 if all(type(number) is int for number in numbers) else 10**9
-    note = f"whose unit is not known; they are shown as {_UNIT_NAMES[unit]}"
+    note = f"whose unit is unknown; they are treated as {_UNIT_NAMES[unit]}"
     return _in_nanoseconds(numbers, unit), note
 
 
@@ -349,13 +359,15 @@ def _number(value: Any, position: int) -> int | float:
     if type(value) is str and re.fullmatch(r"\s*\d{1,19}\s*", value):
         return int(value)
     if type(value) not in (int, float) or value < 0:
-        problem = "lacks it" if value is None else f"has {str(value)[:40]}, which is no time"
+        problem = (
+            "has no such field" if value is None else f"has the invalid time {str(value)[:40]}"
+        )
         raise ValueError(f"event {position} {problem}")
     return value  # type: ignore[no-any-return]
 
 
 def _date_times(values: Sequence[str]) -> Sequence[int]:
-    """Nanoseconds since 1970; either all dates have a time zone, or none."""
+    """Convert dates to nanoseconds since 1970. Either all or none must have a time zone."""
     first = _DATE.fullmatch(values[0])
     zoned = first is not None and first[3] is not None
     times = []
@@ -363,7 +375,8 @@ def _date_times(values: Sequence[str]) -> Sequence[int]:
         match = _DATE.fullmatch(value)
         if match is None or (match[3] is not None) != zoned:
             raise ValueError(
-                f"event {position} has {value[:40]}, but the first one has {values[0][:40]}"
+                f"the time {value[:40]} of event {position} has a different format than the "
+                f"first one, {values[0][:40]}"
             )
         date = datetime.fromisoformat(match[1] + (match[3] or "Z").upper())
         seconds = int(date.timestamp())

@@ -1,6 +1,6 @@
-"""Reads a history file in any format that splitbrain knows, by the format's name or by its content.
+"""Reads a history file in any supported format, which is either specified or detected.
 
-Some formats determine more than the events: the model of the history, or the meaning of its reads.
+Some formats also determine the model of the history, or the meaning of its reads.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ _JSON: Final = re.compile(r'[\[\s]*\{\s*["\']|\[\s*\]')
 
 
 def gather_kv_text(path: str | os.PathLike[str]) -> FileEvents:
-    """EDN with a string for each key, initially "", and the functions get, put and append."""
+    """Read an EDN history of get, put and append on string values, which are initially ""."""
     source = gather_edn(path)
     return msgspec.structs.replace(source, ops=[unmarked(op) for op in source.ops])
 
@@ -55,19 +55,20 @@ _FORMAT_TABLE: Final[Mapping[str, _Format]] = {
     "kv-text": (gather_kv_text, "kv", {"initial": ""}),
     PLUME: (gather_plume, "rw-register", {"level": "strong-session-serializable"}),
 }
-"""For each format its reader, the model that it determines, and the options of that model."""
+"""For each format: its reader, the model that it implies, and the options for that model."""
 FORMATS: Final = tuple(_FORMAT_TABLE)
 
 
 class Recorded(msgspec.Struct, frozen=True, kw_only=True):
-    """A history, and what its format says about it.
+    """A history, together with the settings that its format implies.
 
     Attributes:
         model: the model, if the format determines it.
-        options: for that model: ``initial``, ``level``, and ``nil_reads`` (EDN: ``wildcard``,
-            Knossos's meaning of an ok read of nil; use ``value`` for histories that splitbrain wrote).
-        notes: for the reader of the verdict, such as a dropped last line.
-        settled: all possible orders of the events; ``history`` has the first.
+        options: the model options ``initial``, ``level`` and ``nil_reads``. For EDN, ``nil_reads``
+            is ``wildcard``, which is how Knossos treats a successful read of nil. Use ``value`` for
+            histories that splitbrain wrote.
+        notes: messages to show with the verdict, for example about a dropped last line.
+        settled: all possible orders of the events. ``history`` is the first of them.
     """
 
     history: History
@@ -79,16 +80,16 @@ class Recorded(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def by_time(self) -> History | None:
-        """The events in the order of their times, if their indexes give another order."""
+        """The events in time order, if that differs from their index order."""
         other_orders = () if self.settled.clocks_set_back else self.settled.orders[1:]
         return other_orders[0].history if other_orders else None
 
 
 def recognise(path: str | os.PathLike[str]) -> str:
-    """The format of a file, by its first line that is not blank or a comment.
+    """Detect the format of a file from its first line that is not blank or a comment.
 
     Raises:
-        MalformedFile: the file cannot be read, or has no known format.
+        MalformedFile: the file cannot be read, or its format is not recognized.
     """
     with plain_file(path) as file:
         lines = head_of(file).split("\n")
@@ -109,12 +110,15 @@ def recognise(path: str | os.PathLike[str]) -> str:
     if any(map(is_log_line, significant)):
         return "jepsen-log"
     raise MalformedFile(
-        path, None, f"not a history in any known form; name it: --format {'|'.join(FORMATS)}"
+        path,
+        None,
+        "cannot detect the format of this history. Specify it with --format "
+        f"{'|'.join(FORMATS)}",
     )
 
 
 def _is_other_log(line: str) -> bool:
-    """Whether the line rules out the etcd log: it has a fault, a key or another message."""
+    """Return whether a line rules out the etcd log format, by a fault, key or other message."""
     return (
         _KEYED_READ.search(line) is not None if ETCD_LINE.fullmatch(line) else is_log_line(line)
     )
@@ -122,19 +126,20 @@ def _is_other_log(line: str) -> bool:
 
 def read(
     path: str | os.PathLike[str],
-    format: str = "auto",  # noqa: A002 (the word that users know from --format)
+    format: str = "auto",  # noqa: A002  # named after --format
     *,
     independent: bool | None = None,
 ) -> Recorded:
-    """Read a history file, which may be a pipe or be compressed with gzip.
+    """Read a history file, which may be a pipe or gzip-compressed.
 
     Args:
         format: one of FORMATS, or ``auto``.
-        independent: whether values are ``[key value]``; None: decided by the invocations of reads.
+        independent: whether values are ``[key value]`` pairs. If None, this is detected from the
+            invocations of reads.
 
     Raises:
-        UnknownName: there is no such format.
-        MalformedFile: the file does not have that format.
+        UnknownName: the format does not exist.
+        MalformedFile: the file is not in that format.
     """
     with reject_deep_nesting(path), plain_file(path) as file:
         format_ = recognise(file) if format == "auto" else format
@@ -157,9 +162,9 @@ def read(
 def line_of(
     path: str | os.PathLike[str], format_: str, op: Op, *, independent: bool | None = None
 ) -> int | None:
-    """The line of an event in its file (see ``plain_file``); None if the format has no lines."""
+    """Return the line of an event in its file (see ``plain_file``), or None if it is unknown."""
     source, target = _gather(path, format_, independent), _without_index(op)
-    # The file may have equal events: the one at position ``op.index`` is tried first.
+    # The file may contain identical events, so try the one at position ``op.index`` first.
     for position in sorted(range(len(source.ops)), key=lambda position: position != op.index):
         event = source.ops[position]
         if event.process == op.process and _without_index(event) == target:
@@ -172,11 +177,12 @@ def _without_index(op: Op) -> Op:
 
 
 def _gather(path: str | os.PathLike[str], format_: str, independent: bool | None) -> FileEvents:
-    """The events in the order of the file, with keys split off from their values."""
+    """Return the events in file order, with keys split from their values."""
     gather_events, model, _ = _FORMAT_TABLE[format_]
     if independent and model is not None:
         raise RequestError(
-            f"{path}: --independent does not apply to the format {format_}; remove the option"
+            f"{path}: --independent is not supported for the {format_} format. Remove the "
+            "option"
         )
     source = _with_times(gather_events(path))
     if model is not None or independent is False:
@@ -185,15 +191,15 @@ def _gather(path: str | os.PathLike[str], format_: str, independent: bool | None
         if not recognise_tuples(source):
             return source
         note = (
-            f"{path}: values are read as [key value], because reads are invoked with a key; "
-            "--no-independent leaves values unchanged"
+            f"{path}: values are treated as [key value] pairs, because reads are invoked "
+            "with a key; use --no-independent to turn this off"
         )
         source = msgspec.structs.replace(source, notes=(*source.notes, note))
     return split_tuples(source, recognised=independent is None)
 
 
 def _with_times(source: FileEvents) -> FileEvents:
-    """The events with times from an extra field, if they lack ``time`` and ``time_ns``."""
+    """Take the times from an extra field if the events have neither ``time`` nor ``time_ns``."""
     ops = source.ops
     if not ops or ops[0].time_ns != -1 or ops[0].ext is None:
         return source

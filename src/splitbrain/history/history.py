@@ -1,12 +1,11 @@
-"""A history: all events of a test, in the order in which they were recorded.
+"""A history, which holds all events of a test in the order in which they were recorded.
 
-**Index and position.**  An *index* is ``op.index``: the event's number in the whole history, which
-never changes.  A *position* counts within one particular ``History``, as in any sequence:
-``history[3]``.  In a whole history both are equal.  A *view* (a slice, ``filter``, ``by_key``,
-``client_ops``) has some ops of a whole history; its positions start at 0, but its ops keep their
-indexes.  So anomalies in a view name events that can be looked up in the file.  All methods below
-that take or return an ``int`` use indexes, and a view answers for the whole history to which it
-belongs:
+**Index and position.** An *index* (``op.index``) is the event's number in the whole history, and
+never changes. A *position* is an offset into one particular ``History``, as in ``history[3]``. The
+two are equal in a whole history. A *view* (a slice, ``filter``, ``by_key`` or ``client_ops``)
+contains a subset of the ops. Its positions start at 0, but its ops keep their indexes, so anomalies
+found in a view refer to events that can be looked up in the file. All methods that take or return
+an ``int`` use indexes, and on a view they operate on the whole underlying history:
 
     >>> h = History([Op(process=0, type="invoke", f="read", key="x"),
     ...              Op(process=1, type="invoke", f="read", key="y"),
@@ -17,10 +16,10 @@ belongs:
     >>> len(view), view[0].index, view.at(view.invocation(2)).type
     (1, 2, 'invoke')
 
-**Pairing.**  A completion belongs to the open invocation of its process.  All events of the nemesis
-are ``info``; an invocation and its completion have the same ``f`` and the same ``id`` in their value,
-and alternate.  The events ``node-crash``, ``invariant-broken``, ``phase`` and ``probes`` have no
-counterpart.
+**Pairing.** A completion belongs to the open invocation of its process. All nemesis events have
+type ``info``. They are paired by ``f`` and by the ``id`` in their value, with invocations and
+completions alternating. The events ``node-crash``, ``invariant-broken``, ``phase`` and ``probes``
+are not paired.
 """
 
 from __future__ import annotations
@@ -34,7 +33,7 @@ import msgspec
 
 from splitbrain.history.op import NEMESIS, Op
 
-if TYPE_CHECKING:  # only columns need numpy, and it takes long to load
+if TYPE_CHECKING:  # numpy is slow to import, and only columns need it
     import numpy as np
     import numpy.typing as npt
 
@@ -45,11 +44,11 @@ TYPE_CODES: Mapping[str, int] = {"invoke": 0, "ok": 1, "fail": 2, "info": 3}
 """The values of ``Columns.type``."""
 
 UNPAIRED_EVENTS = frozenset({"invariant-broken", "node-crash", "phase", "probes"})
-"""Events of the nemesis that have no completion."""
+"""Nemesis events that have no completion."""
 
 
 class Mispaired(ValueError):
-    """The events are no valid history; ``position`` is that of the first contradiction."""
+    """The events do not form a valid history. ``position`` is the first offending event."""
 
     def __init__(self, position: int, problem: str) -> None:
         super().__init__(f"event {position}: {problem}")
@@ -58,19 +57,19 @@ class Mispaired(ValueError):
 
 
 class Columns(msgspec.Struct, frozen=True, kw_only=True, eq=False):
-    """A history as int64 columns with a row for each op, for fast checkers.
+    """A history as int64 columns with one row per op, for fast checkers.
 
     Attributes:
-        process: as in the op; the nemesis is -1.
-        type: see TYPE_CODES.
-        f: position in ``functions``.
-        key: position in ``keys``.
-        value: position in ``values``.
-        time: nanoseconds.
-        completion: for an invocation, the row of its completion; -1 if it has none here.
-        functions: interned names; position 0 is None in each of the three tables.
-        keys: interned keys.
-        values: interned values, as they stand in the ops.
+        process: the op's process, or -1 for the nemesis.
+        type: the op's type, encoded by TYPE_CODES.
+        f: a position in ``functions``.
+        key: a position in ``keys``.
+        value: a position in ``values``.
+        time: the time in nanoseconds.
+        completion: for an invocation, the row of its completion, or -1 if there is no such row.
+        functions: the interned function names. Position 0 is None in all three tables.
+        keys: the interned keys.
+        values: the interned values, in the form that they have in the ops.
     """
 
     index: Ints
@@ -87,14 +86,14 @@ class Columns(msgspec.Struct, frozen=True, kw_only=True, eq=False):
 
 
 class History(Sequence[Op]):
-    """An immutable sequence of ops with invocations paired to completions.
+    """An immutable sequence of ops, with each invocation paired with its completion.
 
     Args:
-        ops: in order.  Each has its position as index, or -1; ops with -1 are numbered here.
+        ops: the events in order. Each index must be the op's position, or -1 to have it assigned.
 
     Raises:
-        Mispaired: (a ValueError) a completion without an invocation, an invocation by a process whose
-            last one is still open, or an index that is not the position.
+        Mispaired: a completion has no invocation, a process invokes an operation while another is
+            still open, or an index differs from its position. This is a ValueError.
     """
 
     __slots__ = ("_ops", "_partner", "_whole")
@@ -104,7 +103,7 @@ class History(Sequence[Op]):
         self._partner: array[int] = _pair(self._ops)
         self._whole: History = self
 
-    # --- a sequence -------------------------------------------------------------------------
+    # --- the Sequence protocol --------------------------------------------------------------
 
     def __len__(self) -> int:
         return len(self._ops)
@@ -132,11 +131,11 @@ class History(Sequence[Op]):
         kind = "History" if self._whole is self else "view of a History"
         return f"<{kind}: {len(self._ops)} events>"
 
-    # --- by index: answered for the whole history -------------------------------------------
+    # --- lookups by index, in the whole history ---------------------------------------------
 
     @property
     def whole(self) -> History:
-        """The history to which this view belongs; the history itself if it is no view."""
+        """The whole history underlying this view, or the history itself if it is not a view."""
         return self._whole
 
     def at(self, index: int) -> Op:
@@ -145,7 +144,7 @@ class History(Sequence[Op]):
         return self._whole._ops[index]
 
     def completion(self, index: int) -> int | None:
-        """Index of the completion of the invocation at ``index``; None if it is open."""
+        """Return the index of the completion for the invocation at ``index``, or None if it is open."""
         partner = self._partner[index]
         return partner if partner > index else None
 
@@ -154,7 +153,7 @@ class History(Sequence[Op]):
         return partner if 0 <= partner < index else None
 
     def invocations(self) -> Iterator[tuple[Op, Op | None]]:
-        """Each invocation of a client with its completion (None if open), in order."""
+        """Yield each client invocation with its completion (None if it is open), in order."""
         all_ops, partner = self._whole._ops, self._partner
         for op in self._ops:
             if op.type == "invoke":
@@ -164,15 +163,15 @@ class History(Sequence[Op]):
     # --- views ------------------------------------------------------------------------------
 
     def with_ops(self, changed: Mapping[int, Op]) -> History:
-        """This whole history with some ops replaced, by index; the pairs stay the same."""
+        """Return a copy of this whole history with ops replaced by index, keeping the pairing."""
         history = self._view(tuple([changed.get(op.index, op) for op in self._ops]))
         history._whole = history
         return history
 
     def reordered(self, places: Ints) -> History:
-        """The events of this whole history in another order, with the same pairs.
+        """Return this whole history in a different order, keeping the pairing.
 
-        Operations of one client may then overlap.
+        Operations of the same client may overlap in the result.
         """
         import numpy as np
 
@@ -200,7 +199,7 @@ class History(Sequence[Op]):
         return self._view(tuple(op for op in self._ops if op.process == NEMESIS))
 
     def by_key(self) -> dict[Any, History]:
-        """The client ops by key, in the order of first use; ``freeze`` makes keys hashable.
+        """Group the client ops by key, in order of first use. Keys are made hashable by ``freeze``.
 
         A completion belongs to the key of its invocation, whether or not it repeats the key.
         """
@@ -216,12 +215,12 @@ class History(Sequence[Op]):
             if type(key) is not str and isinstance(key, bool | list | dict):
                 key = freeze(key)
             groups.setdefault(key, []).append(op)
-        for key in list(groups):  # each list is freed as soon as it is a tuple
+        for key in list(groups):  # free each list as soon as it has been converted
             views[key] = self._view(tuple(groups.pop(key)))
         return views
 
     def columns(self) -> Columns:
-        """This history, or view, as integer columns with interned tables."""
+        """Convert this history or view to integer columns with interned tables."""
         import numpy as np
 
         functions, keys, values = _Interner(), _Interner(), _Interner()
@@ -257,14 +256,14 @@ class History(Sequence[Op]):
 
 
 def renumbered(ops: Iterable[Op]) -> History:
-    """A whole history of ops that have the indexes of another history."""
+    """Build a whole history from ops that still have the indexes of another history."""
     return History(
         msgspec.structs.replace(op, index=position) for position, op in enumerate(ops)
     )
 
 
 class Frozen(enum.Enum):
-    """Markers for what JSON distinguishes and Python does not: true and 1, maps and lists of pairs."""
+    """Markers that keep true distinct from 1, and maps distinct from lists of pairs, as in JSON."""
 
     TRUE = "true"
     FALSE = "false"
@@ -280,14 +279,15 @@ _SCALARS = frozenset({int, str, float, type(None)})
 
 
 def freeze(value: Any) -> Any:
-    """A hashable form of a JSON-able value; equal if and only if the values are equal.
+    """Return a hashable form of a JSON-compatible value, which preserves equality exactly.
 
-    Lists become tuples, mappings become sorted pairs after a marker, booleans become markers.
+    Lists become tuples, mappings become a marker followed by sorted pairs, and booleans become
+    markers.
 
     >>> freeze([1, [2, None], {"b": [3], "a": True}])
     (1, (2, None), (map, ('a', true), ('b', (3,))))
     """
-    if type(value) in _SCALARS:  # most values; the test for a Mapping below is slow
+    if type(value) in _SCALARS:  # fast path, because the Mapping test below is slow
         return value
     if value is True or value is False:
         return Frozen.TRUE if value else Frozen.FALSE
@@ -307,8 +307,8 @@ def _numbered(ops: tuple[Op, ...]) -> tuple[Op, ...]:
     for position in mismatches:
         if ops[position].index != -1:
             problem = (
-                f"index is {ops[position].index}, expected {position}; a part of a history keeps its "
-                "indexes only as a view (filter, slice), renumbered() makes it a whole one"
+                f"the index is {ops[position].index}, but expected {position}. To use part "
+                "of a history, take a view (filter or slice) or call renumbered()"
             )
             raise Mispaired(position, problem)
         numbered[position] = msgspec.structs.replace(ops[position], index=position)
@@ -335,25 +335,34 @@ def _pair(ops: tuple[Op, ...]) -> array[int]:
 
 
 def _mismatch(op: Op, invocation: int, ops: tuple[Op, ...]) -> str:
-    """Why a client's event does not fit the open invocation of its process (-1 for none)."""
+    """Explain why a client event does not match its process's open invocation (-1 if none)."""
     if op.type == "invoke":
         return (
-            f"process {op.process} invokes {op.f} while its invocation at event {invocation} is open; "
-            "number clients that work at the same time differently, and end an operation of unknown "
-            "outcome by an info"
+            f"process {op.process} invokes {op.f} while its invocation at event {invocation} "
+            "is still open. Give concurrent clients different process numbers, and complete "
+            "an operation whose outcome is unknown with an info event"
         )
     text = f"process {op.process} completes {op.f}"
     if invocation < 0:
-        return f"{text} ({op.type}) without an open invocation; add its invoke, or leave it out"
-    return f"{text}, but had invoked {ops[invocation].f} at event {invocation}; give both the same f"
+        return (
+            f"{text} ({op.type}) without an open invocation. Add the invoke event, or remove "
+            "the completion"
+        )
+    return (
+        f"{text}, but it invoked {ops[invocation].f} at event {invocation}. Use the same f "
+        "in both events"
+    )
 
 
 def _pair_fault(
     op: Op, position: int, open_by_fault: dict[tuple[str, Any], int], partner: array[int]
 ) -> None:
     if op.type != "info":
-        problem = f"process {NEMESIS} is the nemesis, whose events are all info, not {op.type}"
-        raise Mispaired(position, f"{problem}; number clients from 0")
+        problem = (
+            f"process {NEMESIS} is reserved for the nemesis, whose events must have type "
+            f"info, not {op.type}"
+        )
+        raise Mispaired(position, f"{problem}. Number clients from 0")
     if op.f in UNPAIRED_EVENTS:
         return
     fault_id = op.value.get("id") if isinstance(op.value, Mapping) else None
@@ -366,7 +375,7 @@ def _pair_fault(
 
 
 class _Interner:
-    """Gives each distinct value a small integer; None is 0, True and 1 are different."""
+    """Maps each distinct value to a small integer. None is 0, and True differs from 1."""
 
     def __init__(self) -> None:
         self.table: list[Any] = [None]

@@ -1,14 +1,15 @@
-"""Histories of ``jepsen.independent``, in which each value is a tuple ``[key value]``.
+"""Support for ``jepsen.independent`` histories, in which each value is a ``[key value]`` tuple.
 
-``jepsen.independent`` runs a test of one register on many keys, and joins each value with its key.
-In a file that is a vector of two elements, which may also be the value of a register.  The invocations
-of reads tell which it is: a read of key 3 is invoked with ``[3 nil]``, a read of a register with nil.
-So do other operations without an argument, such as a dequeue or an acquire.
+``jepsen.independent`` runs a single-register test on many keys, and pairs each value with its key.
+In a file, such a tuple looks like any other two-element vector. The invocations of reads
+distinguish the two cases: a read of key 3 is invoked with ``[3 nil]``, and a read of a single
+register with nil. The same applies to other operations without an argument, such as dequeue and
+acquire.
 
     {:f :read, :type :invoke, :value [3 nil]}    {:f :cas, :type :invoke, :value [3 [1 2]]}
 
-The verdict on such a history would be meaningless if it were judged as one register.  A history that
-mixes both forms is refused.
+Checking such a history as a single register would give a meaningless verdict. A history that mixes
+both forms is rejected.
 """
 
 from __future__ import annotations
@@ -25,22 +26,22 @@ from splitbrain.history.op import NEMESIS, Op
 
 _READS: Final = frozenset({"read", "get"})
 _KEYED_FUNCTIONS: Final = _READS | {"write", "put", "cas", "append", "delete", "add", "txn"}
-"""Functions whose values must all be tuples, or none."""
+"""Functions for which either all values or none must be tuples."""
 _WITHOUT_ARGUMENT: Final = _READS | {"dequeue", "pop", "drain", "acquire", "release"}
 _KEYED_REQUESTS: Final = (
     _KEYED_FUNCTIONS | _WITHOUT_ARGUMENT | {"enqueue", "push", "remove", "contains"}
 )
-"""Functions whose invocations must all be tuples, or none; a response need not repeat the key."""
+"""Functions for which either all invocations or none must be tuples. Results may omit the key."""
 
 
 def split_tuples(source: FileEvents, *, recognised: bool = False) -> FileEvents:
-    """The same events, with the keys split off from the values.
+    """Return the events with their keys split from their values.
 
     Args:
-        recognised: the user did not say that values are tuples, but reads are invoked with a key.
+        recognised: whether the tuples were detected automatically rather than declared by the user.
 
     Raises:
-        MalformedFile: a client's value is not ``[key value]``.
+        MalformedFile: the value of a client operation is not ``[key value]``.
     """
     keeps_text = source.indexes is not None  # only EDN keeps the original text
     ops = []
@@ -56,23 +57,23 @@ def split_tuples(source: FileEvents, *, recognised: bool = False) -> FileEvents:
             or op.type in ("fail", "info")
             or (op.type == "ok" and op.value is None)
         ):
-            ops.append(op)  # a completion has the key of its invocation
+            ops.append(op)  # a completion inherits the key of its invocation
         else:
             remedy = (
-                "though reads are invoked with a key: write the key with each value"
+                "although reads are invoked with a key. Add the key to every value"
                 if recognised
-                else "as --independent requires"
+                else "which --independent requires. Add the key to every value"
             )
             raise source.malformed(
                 position,
-                f"the value of this {op.f} is not [key value], {remedy}; --no-independent leaves all "
-                "values unchanged",
+                f"the value of this {op.f} is not a [key value] pair, {remedy}, or use "
+                "--no-independent",
             )
     return msgspec.structs.replace(source, ops=ops)
 
 
 def recognise_tuples(source: FileEvents) -> bool:
-    """Whether the values are tuples, according to the invocations.
+    """Detect from the invocations whether the values are tuples.
 
     Raises:
         MalformedFile: some values are tuples and some are not.
@@ -82,7 +83,7 @@ def recognise_tuples(source: FileEvents) -> bool:
     if has_keys or list not in set(map(type, map(attrgetter("value"), ops))):
         return False
     first = next(filter(_is_keyless_invocation, ops), None)
-    if first is not None and first.f == "txn":  # its value has one form or the other
+    if first is not None and first.f == "txn":  # a transaction's value is never ambiguous
         return _is_tuple(first.f, first.value) is True
     vectors = [
         i for i, op in enumerate(ops) if type(op.value) is list and _is_keyless_invocation(op)
@@ -99,13 +100,14 @@ def recognise_tuples(source: FileEvents) -> bool:
     with_key, plain = ops[tuple_position], ops[plain_position]
     raise source.malformed(
         max(tuple_position, plain_position),
-        f"some values are [key value] ({with_key.f} {value_text(with_key.value)}) and some are not "
-        f"({plain.f} {value_text(plain.value)}); --no-independent leaves all values unchanged",
+        f"some values are [key value] pairs ({with_key.f} {value_text(with_key.value)}) and "
+        f"some are not ({plain.f} {value_text(plain.value)}). Add the key to every value, or "
+        "use --no-independent",
     )
 
 
 def may_be_tuples(ops: Iterable[Op]) -> bool:
-    """Whether every invocation could be ``[key value]``, so that ``--independent`` would apply."""
+    """Return whether every invocation could be ``[key value]``, as ``--independent`` requires."""
     invocations = (op for op in ops if op.type == "invoke" and op.process != NEMESIS)
     verdicts = (
         op.key is None
@@ -118,12 +120,15 @@ def may_be_tuples(ops: Iterable[Op]) -> bool:
 
 
 def _is_keyless_invocation(op: Op) -> bool:
-    """Whether a client invokes an operation without a key of its own."""
+    """Return whether an event is a client invocation without a key field."""
     return op.type == "invoke" and op.process != NEMESIS and op.key is None
 
 
 def _repeats_keys(ops: Sequence[Op]) -> bool:
-    """Whether the first read was recorded with its result, and its completion has the same key."""
+    """Return whether the first read's invocation and completion start with the same key.
+
+    This detects tuples in files that copy the result of a read into its invocation.
+    """
     invocations: dict[int, Op] = {}
     for op in ops:
         if op.type == "invoke" and op.f in _READS and type(op.value) is list:
@@ -135,7 +140,7 @@ def _repeats_keys(ops: Sequence[Op]) -> bool:
 
 
 def _is_tuple(f: str, value: Any) -> bool | None:
-    """Whether the value of an invocation is ``[key value]``; None if it could be either."""
+    """Return whether the value of an invocation is ``[key value]``, or None if it is ambiguous."""
     if f not in _KEYED_REQUESTS:
         return None
     if type(value) is not list or not 2 <= len(value) <= 3 or value[0] is None:

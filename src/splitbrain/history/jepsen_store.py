@@ -1,9 +1,11 @@
-"""Finds the history in a store directory of Jepsen or Maelstrom, and the settings of its test.
+"""Finds the history and the test settings in a Jepsen or Maelstrom store directory.
 
-    store/latest -> NAME/TIME        store/NAME/TIME/history.edn, history.txt, jepsen.log, test.jepsen
+    store/latest -> NAME/TIME        store/NAME/TIME/history.edn, history.txt, jepsen.log,
+        test.jepsen
 
-``test.jepsen`` is binary.  The settings are read from the test map at the start of ``jepsen.log``.
-That map contains Java objects and is not EDN, so only the lines of a few top-level keys are parsed.
+``test.jepsen`` is binary, so the settings are read from the test map at the start of
+``jepsen.log``. That map contains Java objects and is not valid EDN, so only a few top-level keys
+are parsed.
 """
 
 from __future__ import annotations
@@ -44,7 +46,7 @@ _MODELS: Final[Mapping[str, str]] = {
     "append": "list-append",
     "wr": "rw-register",
 }
-"""The model for each name of a workload.  Tests use ``set`` or ``queue`` for several models."""
+"""The model for each workload name. ``set`` and ``queue`` are omitted because they are ambiguous."""
 _BANK_OPTIONS: Final = {
     "accounts": "accounts",
     "total-amount": "total",
@@ -56,10 +58,10 @@ class StoredTest(msgspec.Struct, frozen=True, kw_only=True):
     """A test in a store directory.
 
     Attributes:
-        history: the file with its operations.
-        model: the model of its workload; None if the directory does not state it.
-        model_source: what states the model, for a note.
-        settings: top-level entries of its test map.
+        history: the file that contains its operations.
+        model: the model of its workload, or None if the directory does not specify it.
+        model_source: where the model came from, for a note.
+        settings: the top-level entries of its test map.
     """
 
     history: Path
@@ -68,7 +70,7 @@ class StoredTest(msgspec.Struct, frozen=True, kw_only=True):
     settings: Mapping[str, Any]
 
     def options(self, model: str) -> dict[str, Any]:
-        """The options of a model that the test map states; ``level`` is a list of levels."""
+        """Return the model options that the test map specifies. ``level`` is a list of levels."""
         if model == "bank":
             names = _BANK_OPTIONS
         elif model in ("list-append", "rw-register"):
@@ -83,13 +85,13 @@ class StoredTest(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def latest_test(directory: Path) -> Path:
-    """The target of the link ``latest`` if the directory has one, else the directory itself."""
+    """Return the directory's ``latest`` link if it has one, or else the directory itself."""
     link = directory / "latest"
     return link if link.is_dir() else directory
 
 
 def find_test(directory: Path) -> StoredTest:
-    """The test whose files are in a directory.
+    """Return the test that is stored in a directory.
 
     Raises:
         RequestError: the directory contains no history in a text format.
@@ -115,18 +117,18 @@ def _no_history(directory: Path) -> RequestError:
     for name in _BINARY_FILES:
         if (directory / name).is_file():
             return RequestError(
-                f"{directory}: the history is only in {name}, Jepsen's binary format, which "
-                "splitbrain cannot read; write history.edn in the test's REPL with "
-                "(jepsen.store/write-history! (jepsen.store/test PATH))"
+                f"{directory}: the history is stored only in {name}, Jepsen's binary format, "
+                "which splitbrain cannot read. To create history.edn, run this in the "
+                "test's REPL: (jepsen.store/write-history! (jepsen.store/test PATH))"
             )
     if (directory / "latest").is_symlink():
         return RequestError(
-            f"{directory}: its link latest points to {(directory / 'latest').readlink()}, which "
-            "does not exist; give the directory of one test"
+            f"{directory}: the link 'latest' points to {(directory / 'latest').readlink()}, "
+            "which does not exist. Specify the directory of a single test"
         )
     return RequestError(
-        f"{directory}: not a run directory (it has no spec.json), and not the directory of a Jepsen "
-        "or Maelstrom test (it has no history.edn or history.txt)"
+        f"{directory}: not a run directory (no spec.json) or a Jepsen or Maelstrom test "
+        "directory (no history.edn or history.txt)"
     )
 
 
@@ -145,5 +147,5 @@ def _settings(log: str) -> dict[str, Any]:
         try:
             (settings[name],) = parse_all(text)
         except (EdnError, ValueError):
-            continue  # a printed Java object; the option is then inferred, with a note
+            continue  # Skip printed Java objects. The option is then inferred, with a note.
     return settings

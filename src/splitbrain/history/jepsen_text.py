@@ -1,20 +1,21 @@
-r"""Reads the operations that Jepsen tests print: ``history.txt``, and the lines of ``jepsen.log``.
+r"""Reads the operations that Jepsen tests print in ``history.txt`` and ``jepsen.log``.
 
     0	:invoke	:write	[1 3]
     0	:info	:write	[1 3]	:timeout
     2024-01-06 15:07:52,664{GMT}	INFO	[jepsen worker 0] jepsen.util: 0	:invoke	:read	nil
     INFO [2019-04-17 17:38:16,855] jepsen worker 0 - jepsen.util 0	:ok	:read	3
 
-Process, type, function and value are EDN; an error after them is free text, which may continue on the
-following lines.  Other lines of a log are ignored.
+The process, type, function and value are EDN. They may be followed by an error in free text, which
+can span several lines. All other log lines are ignored.
 
-**etcd log**: a corpus of such logs, each of one register with compare-and-set, without times:
+**etcd logs** are a corpus of such logs. Each covers one compare-and-set register and has no times:
 
     INFO  jepsen.util - 4	:invoke	:cas	[2 4]
     INFO  jepsen.util - 4	:fail	:cas	[2 4]
 
-A failed cas saw another value: its completion gets ``ext`` {"mismatch": true}.  The value
-``:timed-out`` means a timeout: a read then failed, a write or cas has an unknown outcome.
+In these logs, a failed cas found a different value, so its completion gets the ``ext`` {"mismatch":
+true}. The value ``:timed-out`` marks a timeout. A read that timed out has failed, while a write or
+cas has an unknown outcome.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ from splitbrain.history.op import Op
 from splitbrain.history.text import read_text
 
 COMMENT: Final = re.compile(r"\s*(?:;|//|```|#(?![A-Za-z{_]))")
-"""A comment; ``#`` may also begin EDN."""
+"""Matches a comment, but not an EDN form that starts with ``#``."""
 ETCD_LINE: Final = re.compile(
     r"INFO\s+jepsen\.util - (\d+)\s+:(invoke|ok|fail|info)\s+:(\w+)\s+(.*\S)\s*"
 )
@@ -46,24 +47,24 @@ _LOG_LINE: Final = re.compile(
     r"(?:\d{4}-\d\d-\d\d[\sT]\S+\s+)?(?:TRACE|DEBUG|INFO|WARN|ERROR|FATAL)\s+[\[\w]"
 )
 _LOGGED_EVENT: Final = re.compile(r"\sjepsen\.(?:util|print)(?::| -)?\s+(.*)")
-_COLOUR: Final = re.compile(r"\x1b\[[\d;]*m")
+_COLOR: Final = re.compile(r"\x1b\[[\d;]*m")
 _HEAD: Final = 1 << 16
 
 
 def is_event(line: str) -> bool:
-    """Whether a line is an operation in the format of history.txt."""
+    """Return whether a line is an operation in the format of history.txt."""
     return _EVENT.fullmatch(line) is not None
 
 
 def is_log_line(line: str) -> bool:
-    return _LOG_LINE.match(_COLOUR.sub("", line)) is not None
+    return _LOG_LINE.match(_COLOR.sub("", line)) is not None
 
 
 def gather_jepsen_text(path: str | os.PathLike[str]) -> FileEvents:
-    """The operations of a history.txt or jepsen.log.
+    """Read the operations in a history.txt or jepsen.log.
 
     Raises:
-        MalformedFile: the file cannot be read, or a line is a malformed operation.
+        MalformedFile: the file cannot be read, or contains a malformed operation.
     """
     ops: list[Op] = []
     lines: list[int] = []
@@ -79,10 +80,10 @@ def gather_jepsen_text(path: str | os.PathLike[str]) -> FileEvents:
 
 
 def gather_etcd_log(path: str | os.PathLike[str]) -> FileEvents:
-    """The operations of an etcd log (see the module's docstring).
+    """Read the operations in an etcd log, as described in the module docstring.
 
     Raises:
-        MalformedFile: the file cannot be read, or a line is no event.
+        MalformedFile: the file cannot be read, or a line is not an event.
     """
     for number, line in enumerate(read_text(path).split("\n"), start=1):
         if line.strip() and not COMMENT.match(line) and not ETCD_LINE.fullmatch(line.strip()):
@@ -97,7 +98,7 @@ def _etcd_op(op: Op, source: FileEvents, position: int) -> Op:
     if op.value == "timed-out":
         return msgspec.structs.replace(op, value=None, error="timed-out", ext=None)
     if op.f == "cas" and not (isinstance(op.value, list) and len(op.value) == 2):
-        problem = f"the value of a cas is [old new], not {value_text(op.value)}"
+        problem = f"invalid value {value_text(op.value)} for a cas: expected [old new]"
         raise source.malformed(position, problem)
     mismatch = op.f == "cas" and op.type == "fail"
     return msgspec.structs.replace(op, ext={"mismatch": True} if mismatch else None)
@@ -106,9 +107,9 @@ def _etcd_op(op: Op, source: FileEvents, position: int) -> Op:
 def _events(
     text: str, path: str | os.PathLike[str]
 ) -> Iterator[tuple[int, tuple[str, str, str, str]]]:
-    """The line number and the fields of each operation: process, type, function, and the rest."""
+    """Yield the line number and fields of each operation: process, type, function and the rest."""
     if "\x1b" in text:
-        text = _COLOUR.sub("", text)
+        text = _COLOR.sub("", text)
     is_log = any(map(is_log_line, text[:_HEAD].split("\n")))
     has_events = False
     for number, line in enumerate(text.split("\n"), start=1):
@@ -122,7 +123,7 @@ def _events(
             yield number, cast(tuple[str, str, str, str], match.groups())
         elif _EVENT_START.match(event) or not (has_events or is_log or _is_blank(event)):
             problem = (
-                "not an operation: expected PROCESS, :type, :f and VALUE with tabs between"
+                "not an operation: expected PROCESS, :type, :f and VALUE, separated by tabs"
             )
             raise MalformedFile(path, number, problem)
 
@@ -144,7 +145,7 @@ def _map_of_fields(fields: tuple[str, str, str, str], index: int) -> EdnMap:
     reader = Reader.of(fields[3])
     token = reader.significant()
     if token is None:
-        raise EdnError(1, "it has no value")
+        raise EdnError(1, "the value is missing")
     entries: dict[str, Any] = {"index": index, "value": reader.value(token)}
     for name, text in zip(("process", "type", "f"), fields, strict=False):
         entries[name] = next(Reader.of(text).values())
@@ -155,7 +156,7 @@ def _map_of_fields(fields: tuple[str, str, str, str], index: int) -> EdnMap:
 
 
 def _error(text: str) -> Any:
-    """An error that is a keyword or a vector as such, any other as text."""
+    """Parse an error as EDN if it is a keyword or a vector, and otherwise keep it as text."""
     try:
         values = list(Reader.of(text).values())
     except EdnError:

@@ -1,13 +1,14 @@
-"""Histories as JSON lines: one op a line, written during the test, readable after a crash.
+"""Histories as JSON lines, written during the test and still readable after a crash.
 
-Complete lines are appended in batches, by one ``write`` each, so after a crash of the writer only the
-last line can be torn.  The reader drops a torn last line with a note; anything else that is malformed
-is an error with file, line and field.  ``foreign_json`` reads the JSON of other programs.
+Complete lines are appended in batches, with one ``write`` call per batch, so a crash of the writer
+can truncate only the last line. The reader drops a truncated last line and adds a note. Any other
+malformed content is an error that identifies the file, line and field. ``foreign_json`` reads JSON
+from other programs.
 
     {"index":0,"time_ns":1200,"process":0,"type":"invoke","f":"write","key":"x","value":3}
 
-Attributes with their default (no key, no value, no error) are omitted.  Equal ops give equal bytes,
-because mappings are written in sorted order.
+Attributes that have their default value are omitted. Mappings are written in sorted order, so equal
+ops produce identical bytes.
 """
 
 from __future__ import annotations
@@ -54,26 +55,26 @@ _TIME_ARRAY_DECODER: Final = msgspec.json.Decoder(list[_TimeField])
 _OBJECT_DECODER: Final = msgspec.json.Decoder(_HistoryObject)
 _BLOCK: Final = 1 << 22
 _DEPTH_MAX: Final = DEPTH_MAX + 20
-"""A run records its clients' values a few levels down."""
+"""Allows for the extra levels in which a run wraps its clients' values."""
 _JEPSEN_FLAG: Final = re.compile(rb'\?"\s*:')
-"""A field such as ``"final?"``, which the decoder of ops would drop."""
+"""Matches a field such as ``"final?"``, which the fast decoder would drop."""
 
 encode_op = _ENCODER.encode
-"""One op (or any record) as JSON bytes, without newline; equal records give equal bytes."""
+"""Encode an op or other record as JSON, without a newline. Equal records give identical bytes."""
 
 
 class JsonlWriter:
-    """Appends records to a file, one JSON line each; nothing is written before ``flush``.
+    """Appends records to a file as JSON lines.
 
-    ``write`` only collects records; ``flush`` passes them to the operating system in one write, after
-    which a SIGKILL of this process loses none.  The caller decides how often (the driver: at most
-    every 10 ms).
+    ``write`` only buffers a record. ``flush`` passes the buffer to the operating system in a single
+    write, after which the records survive a SIGKILL of this process. The caller decides how often
+    to flush (the driver does so at most every 10 ms).
 
     Args:
-        path: created if absent; appended to otherwise.
+        path: the file to append to. It is created if it does not exist.
 
     Raises:
-        HostError: the file cannot be opened or written (no permission, disk full).
+        HostError: the file cannot be opened or written, for example because the disk is full.
     """
 
     __slots__ = ("_buffer", "_fd", "_torn", "path")
@@ -90,13 +91,13 @@ class JsonlWriter:
             raise _host_error(self.path, "open", error) from error
 
     def write(self, record: Any) -> None:
-        """Collect one record (a struct, or a mapping) for the next flush."""
+        """Buffer one record (a struct or a mapping) until the next flush."""
         self._buffer.append(_ENCODER.encode(record))
 
     def flush(self) -> None:
-        """Pass all collected lines to the operating system."""
+        """Pass all buffered lines to the operating system."""
         if self._torn:
-            self._buffer = []  # nothing after a torn line can be read
+            self._buffer = []  # anything after a truncated line would be unreadable
         if not self._buffer:
             return
         self._buffer.append(b"")
@@ -110,7 +111,7 @@ class JsonlWriter:
             raise _host_error(self.path, "write", error) from error
 
     def close(self) -> None:
-        """Flush and close; a second call does nothing."""
+        """Flush and close the file. Further calls have no effect."""
         if self._fd < 0:
             return
         try:
@@ -127,7 +128,7 @@ class JsonlWriter:
 
 
 def write_history(path: str | os.PathLike[str], history: History) -> None:
-    """Write a history to a file, replacing an old one."""
+    """Write a history to a file, replacing any existing file."""
     lines = [_ENCODER.encode(op) for op in history]
     lines.append(b"")
     try:
@@ -137,10 +138,11 @@ def write_history(path: str | os.PathLike[str], history: History) -> None:
 
 
 def read_history(path: str | os.PathLike[str]) -> tuple[History, tuple[str, ...]]:
-    """Read a history, with notes about omissions and assumptions.
+    """Read a history, and return it with notes about omissions and assumptions.
 
     Raises:
-        MalformedFile: there is no such file, a line is no op, or the ops are no valid history.
+        MalformedFile: the file does not exist, a line is not an op, or the ops do not form a valid
+            history.
     """
     settled = order_events(gather(path))
     return settled.history, settled.notes
@@ -149,19 +151,19 @@ def read_history(path: str | os.PathLike[str]) -> tuple[History, tuple[str, ...]
 def decode_history(
     data: bytes, path: str | os.PathLike[str]
 ) -> tuple[History, tuple[str, ...]]:
-    """As ``read_history``, from the file's bytes; ``path`` is for messages."""
+    """Like ``read_history``, but from the file's bytes. ``path`` is used only in messages."""
     data = utf8_of(data, path)
     settled = order_events(_gather_data(data, path, partial(_line_number, data)))
     return settled.history, settled.notes
 
 
 def gather(path: str | os.PathLike[str]) -> FileEvents:
-    """The operations of a file, in its order.
+    """Read the operations of a file, in file order.
 
-    The file's bytes are not kept in memory; they are read again to find the line of an operation.
+    The file's contents are not kept in memory. They are read again if a line number is needed.
 
     Raises:
-        MalformedFile: there is no such file, or a line is no op.
+        MalformedFile: the file does not exist, or a line is not an op.
     """
 
     def line_at(position: int) -> int:
@@ -203,10 +205,10 @@ def _is_too_deep(data: bytes) -> bool:
 def _read_blocks(
     file: BinaryIO | io.FileIO, path: str | os.PathLike[str]
 ) -> tuple[list[Op], tuple[str, ...]]:
-    """Read block by block, so that a long file and its operations are never both in memory.
+    """Read a file in blocks, so that its bytes and its ops are never in memory together.
 
     Raises:
-        MsgspecError, UnicodeDecodeError: splitbrain did not write the file.
+        MsgspecError, UnicodeDecodeError: the file is not in splitbrain's own format.
     """
     ops: list[Op] = []
     strings: dict[str, str] = {}
@@ -224,12 +226,12 @@ def _read_blocks(
 
 
 def _blocks(file: BinaryIO | io.FileIO) -> Iterator[bytes]:
-    """Complete lines, a few megabytes at a time, and the rest after the last newline."""
+    """Yield complete lines, a few megabytes at a time, and then any text after the last newline."""
     rest = b""
     while block := file.read(_BLOCK):
         end = block.rfind(b"\n") + 1
         if not end and len(block) == _BLOCK:
-            raise msgspec.DecodeError("no lines")
+            raise msgspec.DecodeError("the file has no line breaks")
         if end:
             yield rest + block[:end]
             rest = b""
@@ -239,7 +241,7 @@ def _blocks(file: BinaryIO | io.FileIO) -> Iterator[bytes]:
 
 
 def _set_renamed_times(ops: list[Op], blocks: Iterable[bytes]) -> tuple[str, ...]:
-    """Set the times of ops whose times have another name, if the first one has such a time."""
+    """Set the times of the ops from a nonstandard time field, if the first op has one."""
     values: list[Any] = []
     name = None
     for block in blocks:
@@ -251,7 +253,7 @@ def _set_renamed_times(ops: list[Op], blocks: Iterable[bytes]) -> tuple[str, ...
                 "Field", [("value", Any, None)], rename={"value": name}
             )
             decode = msgspec.json.Decoder(field).decode_lines
-        if len(values) < len(ops):  # else this is the torn last line
+        if len(values) < len(ops):  # otherwise the block is the truncated last line
             values += [event.value for event in decode(block)]
     return () if name is None else set_times(ops, name, values)
 
@@ -259,14 +261,18 @@ def _set_renamed_times(ops: list[Op], blocks: Iterable[bytes]) -> tuple[str, ...
 def _torn_line_notes(
     path: str | os.PathLike[str], line: int, torn_bytes: int
 ) -> tuple[str, ...]:
-    note = f"{path}:{line}: the last line has no newline and was dropped "
-    return (note + f"({torn_bytes} bytes): the writer was cut short",) if torn_bytes else ()
+    note = f"{path}:{line}: ignored an incomplete last line "
+    return (
+        (note + f"({torn_bytes} bytes); the writer was probably interrupted",)
+        if torn_bytes
+        else ()
+    )
 
 
 def _torn_length(data: bytes) -> int:
-    """The number of bytes at the end that belong to a torn line."""
+    """Return the length of the truncated line at the end of the data, or 0."""
     last_line = data[data.rfind(b"\n") + 1 :]
-    text = last_line.rstrip(b"\0 ")  # a file system may leave zeros after a power failure
+    text = last_line.rstrip(b"\0 ")  # a file system may leave zeros after a power loss
     if not text:
         return len(last_line) if b"\0" in last_line else 0
     try:
@@ -277,7 +283,7 @@ def _torn_length(data: bytes) -> int:
 
 
 def _ops_of_array(data: bytes) -> tuple[list[Op], tuple[str, ...]]:
-    """The ops of an array, or of ``{"history": array}``."""
+    """Decode the ops in an array, or in ``{"history": array}``."""
     _require_own_form(data)
     if not data.startswith(b"["):
         data = bytes(_OBJECT_DECODER.decode(data).history)
@@ -301,10 +307,10 @@ def _ops_of_lines(lines: bytes, strings: dict[str, str]) -> list[Op]:
 
 
 def _require_own_form(data: bytes) -> None:
-    """Leave files to the slower reader if they have flags to keep, or deep nesting to report."""
+    """Fall back to the slower reader if the file has Jepsen flags or is nested too deeply."""
     check_json_depth(data, _DEPTH_MAX)
     if _JEPSEN_FLAG.search(data):
-        raise msgspec.DecodeError("a field of Jepsen")
+        raise msgspec.DecodeError("the file has a Jepsen flag")
 
 
 def _set_times(ops: list[Op], times: list[_TimeField]) -> None:
@@ -315,7 +321,7 @@ def _set_times(ops: list[Op], times: list[_TimeField]) -> None:
 
 
 def _with_shared_strings(ops: list[Op], strings: dict[str, str]) -> list[Op]:
-    """The ops, with equal functions, keys and nodes as one shared string: that halves the memory."""
+    """Intern the functions, keys and nodes of the ops, which halves their memory use."""
     intern, set_field = strings.setdefault, msgspec.structs.force_setattr
     for op in ops:
         set_field(op, "f", intern(op.f, op.f))
@@ -328,15 +334,15 @@ def _with_shared_strings(ops: list[Op], strings: dict[str, str]) -> list[Op]:
 
 
 def _line_number(data: bytes, position: int) -> int:
-    """The line number of the op at ``position``; blank lines have no op."""
+    """Return the line number of the op at ``position``, skipping blank lines."""
     lines = enumerate(data.split(b"\n"), start=1)
     return [number for number, line in lines if line.strip()][position]
 
 
 def _host_error(path: Path, verb: str, error: OSError) -> HostError:
     return HostError(
-        f"{path}: cannot {verb}: {error.strerror}; choose another place with --store, "
-        "or make room or permission there"
+        f"cannot {verb} {path}: {error.strerror}. Check the free space and permissions, or "
+        "choose another results directory with --store"
     )
 
 
@@ -344,15 +350,15 @@ T = TypeVar("T")
 
 
 class GrowingFile(Generic[T]):
-    """Follows a file that is still being written, as ``tail -f`` does, and returns each record once.
+    """Follows a file that is still being written, like ``tail -f``, and returns each record once.
 
-    Its last line may be incomplete; it is read once it has its newline.
+    An incomplete last line is returned once its newline has been written.
 
     Args:
-        record_type: such as ``Op``.
+        record_type: the type of the records, such as ``Op``.
 
     Raises:
-        FileNotFoundError: there is no such file.
+        FileNotFoundError: the file does not exist.
     """
 
     def __init__(self, path: Path, record_type: type[T]) -> None:
@@ -362,10 +368,10 @@ class GrowingFile(Generic[T]):
         self.close = self._file.close
 
     def read_block(self) -> list[T]:
-        """The next records, from at most a few megabytes of the file; empty if there is nothing new.
+        """Return the next few megabytes of records, or an empty list if there are no new ones.
 
         Raises:
-            MsgspecError: a line is not a record of this type.
+            MsgspecError: a line is not a record of the expected type.
         """
         records: list[T] = []
         while not records and (data := self._file.read(_BLOCK)):

@@ -1,10 +1,12 @@
-"""One event of a history: the invocation or the completion of an operation.
+"""One event of a history, which is the invocation or the completion of an operation.
 
-The four types are Jepsen's.  ``invoke`` begins an operation; ``ok`` means that it took effect,
-``fail`` that it certainly did not, ``info`` that the outcome is unknown: the operation is then
-concurrent with everything after it.  A *process* is a logical single-threaded client; the nemesis is
-process -1, and all its events are ``info``.  After an ``info`` a worker continues as a new process,
-with the concurrency added to its number.
+The four event types are the same as in Jepsen. ``invoke`` begins an operation. ``ok`` means that it
+took effect, and ``fail`` means that it definitely did not. ``info`` means that the outcome is
+unknown, so the operation is concurrent with everything that follows.
+
+A *process* is a logical single-threaded client. After an ``info``, a worker continues as a new
+process, whose number is the old one plus the concurrency. The nemesis is process -1, and all of its
+events have type ``info``.
 """
 
 from __future__ import annotations
@@ -23,20 +25,22 @@ NEMESIS = -1
 class Op(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
     """One event.
 
-    The garbage collector ignores events (``gc=False``): there are millions, and data from JSON has no
-    cycles.
+    Events are not tracked by the garbage collector (``gc=False``), because there are millions of
+    them and JSON data has no reference cycles.
 
     Attributes:
-        index: position in the history, from 0, dense.
-        time_ns: monotonic nanoseconds since the test began.
-        process: logical client, or NEMESIS.
+        index: the position in the history, starting at 0 with no gaps.
+        time_ns: the monotonic time since the start of the test, in nanoseconds.
+        process: the logical client, or NEMESIS.
         type: invoke, ok, fail or info.
-        f: the function, such as ``read``, ``write``, ``cas``, ``start-partition``.
-        key: the object of the operation, or None.
-        value: the argument of an invocation, or the result of a completion (JSON-able).
+        f: the function, such as ``read``, ``write``, ``cas`` or ``start-partition``.
+        key: the object that the operation accesses, or None.
+        value: the argument of an invocation or the result of a completion. It must be
+            JSON-compatible.
         node: the node to which the worker's client is bound, or None.
-        error: why a completion is not ok: a short code, optionally followed by ``: detail``.
-        ext: extra data of a system, such as ``start_ts`` or ``observed``.
+        error: the reason why a completion is not ok, as a short code optionally followed by ``:
+            detail``.
+        ext: extra system-specific data, such as ``start_ts`` or ``observed``.
     """
 
     index: int = -1
@@ -55,7 +59,7 @@ _ENCODE = msgspec.json.Encoder().encode
 
 
 def unwritable(name: str, value: Any) -> str | None:
-    """Why ``value``, called ``name``, cannot be written; None if it can.
+    """Return an error message if ``value`` cannot be written as JSON, or None if it can.
 
     >>> unwritable("value", {"a": [1, None, "x"]}) is None
     True

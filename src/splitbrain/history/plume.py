@@ -1,14 +1,15 @@
-"""Reads the text format of Plume, AWDIT and PolySI: one read or write of a transaction on each line.
+"""Reads the text format of Plume, AWDIT and PolySI, which has one read or write per line.
 
     w(1,7,0,10)      transaction 10 of session 0 wrote 7 to key 1
     r(1,0,2,11)      transaction 11 of session 2 read the initial value of key 1
     w(1,8,2,-1)      an aborted transaction wrote 8
 
-The transactions of a session ran in the order of their first lines.  The file has no times, so
-transactions of different sessions are not ordered.
+The transactions of a session ran in the order of their first lines. The format has no times, so
+transactions in different sessions are unordered.
 
-Every key is 0 at first, and reads of 0 become reads of nil.  Some files spell that state out: the
-first transaction of a session only writes 0.  It is the initial state, not a concurrent transaction.
+Every key is initially 0, and reads of 0 are converted to reads of nil. Some files make this state
+explicit, with a first transaction in a session that writes only zeros. Such a transaction is
+treated as the initial state rather than as a concurrent transaction.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ _INITIAL_VALUE: Final = 0
 
 
 class _Access(NamedTuple):
-    """One line."""
+    """One line of the file."""
 
     line: int
     f: str
@@ -49,7 +50,7 @@ _Transactions = dict[tuple[int, int], list[_Access]]
 
 
 def gather_plume(path: str | os.PathLike[str]) -> FileEvents:
-    """The transactions of a file, one after another; each session is a process.
+    """Read the transactions of a file in sequence, with one process per session.
 
     Raises:
         MalformedFile: a line is malformed, or a read of 0 is ambiguous.
@@ -60,14 +61,14 @@ def gather_plume(path: str | os.PathLike[str]) -> FileEvents:
     }
     order_note = (
         f"{path}: the format has no times, so only the order within each session is known; "
-        f"every key is {_INITIAL_VALUE} at first, which is shown as nil"
+        f"the initial value of every key, {_INITIAL_VALUE}, is shown as nil"
     )
     notes = [order_note]
     for session, number in list(_initial_transactions(transactions)):
         del transactions[session, number]
         notes.append(
-            f"{path}: transaction {number} of session {session} only writes {_INITIAL_VALUE}, so it "
-            "is taken as the initial state"
+            f"{path}: transaction {number} of session {session} writes only "
+            f"{_INITIAL_VALUE}, so it is treated as the initial state"
         )
     writes = {
         (access.key, access.value): access.line
@@ -87,8 +88,8 @@ def gather_plume(path: str | os.PathLike[str]) -> FileEvents:
 
     for (session, _), accesses in transactions.items():
         add(session, "ok", accesses)
-    # The lines of aborted transactions have no transaction number, so each write fails separately.
-    # A retry may have committed the same value, which then explains every read of it.
+    # Aborted transactions have no transaction number, so each of their writes fails separately. If
+    # a retry committed the same value, that commit explains every read of it.
     for (session, _), accesses in aborted.items():
         for access in accesses:
             written = (access.key, access.value)
@@ -99,7 +100,7 @@ def gather_plume(path: str | os.PathLike[str]) -> FileEvents:
 
 
 def without_real_time(events: OrderedEvents) -> OrderedEvents:
-    """The same events, with all transactions overlapping each other."""
+    """Return the same events with all transactions overlapping each other."""
     history = events.history
 
     def overlapping() -> History:
@@ -122,14 +123,15 @@ def _parse(path: str | os.PathLike[str]) -> _Transactions:
             raise MalformedFile(
                 path,
                 number,
-                "expected r(key,value,session,transaction) or w(key,value,session,transaction) "
-                f"with integers, and transaction -1 if it aborted; found {line.strip()[:60]!r}",
+                f"invalid line {line.strip()[:60]!r}: expected "
+                "r(key,value,session,transaction) or w(key,value,session,transaction), with "
+                "integer fields and transaction -1 for an abort",
             )
     return transactions
 
 
 def _initial_transactions(transactions: _Transactions) -> Iterator[tuple[int, int]]:
-    """The transactions at the start of a session that only write the initial value."""
+    """Yield the transactions at the start of a session that write only the initial value."""
     started_sessions = set()
     for (session, number), accesses in transactions.items():
         if session in started_sessions:
@@ -150,7 +152,8 @@ def _value(
         raise MalformedFile(
             path,
             access.line,
-            f"this read of {_INITIAL_VALUE} may have seen the initial value of key {access.key} or "
-            f"the write on line {write_line}; give that write, and its reads, another value",
+            f"this read of {_INITIAL_VALUE} is ambiguous: it could have seen the initial "
+            f"value of key {access.key} or the write on line {write_line}. Use a different "
+            "value for that write and its reads",
         )
     return None

@@ -1,6 +1,6 @@
-"""Finds the possible orders of events, for files that do not have them in order.
+"""Finds the possible orders of the events in a file that is not already sorted.
 
-``event_order`` has the rules, and reads the files that are in order already.
+``event_order`` describes the rules, and handles files that are already in order.
 """
 
 from __future__ import annotations
@@ -26,10 +26,10 @@ Ints = npt.NDArray[np.int64]
 
 
 def possible_orders(source: FileEvents) -> OrderedEvents:
-    """The events in their possible orders.
+    """Return the possible orders of the events.
 
     Raises:
-        MalformedFile: the events are no valid history, or their order is unknown.
+        MalformedFile: the events do not form a valid history, or their order cannot be determined.
     """
     indexes_in_file = (
         map(attrgetter("index"), source.ops) if source.indexes is None else source.indexes
@@ -42,13 +42,13 @@ def possible_orders(source: FileEvents) -> OrderedEvents:
     if int(times.min()) >= 0:
         return _by_time(source, times, first_early)
     if first_early is None:
-        _refuse_unordered(source, indexes)
+        _reject_unordered(source, indexes)
         return OrderedEvents((Order(in_file_order(source)),), source.notes)
     raise source.malformed(
         first_early,
-        "its time is earlier than that of a previous line, but "
-        f"{_location(source, int(np.argmin(times)))} has no time: put the lines in order, or give each "
-        "its time",
+        "this event is earlier than a previous line, but the events cannot be sorted "
+        f"because {_location(source, int(np.argmin(times)))} has no time. Put the lines in "
+        "order, or give every event a time",
     )
 
 
@@ -58,19 +58,19 @@ def _column(source: FileEvents, numbers: Iterable[int], name: str) -> Ints:
     except OverflowError:
         numbers = [op.time_ns if name == "time" else op.index for op in source.ops]
         position = next(i for i, number in enumerate(numbers) if abs(number) >> 63)
-        problem = f"{name} {numbers[position]} needs more than 64 bits"
+        problem = f"{name} {numbers[position]} does not fit in 64 bits"
         raise source.malformed(position, problem) from None
 
 
 def _are_unique(indexes: Ints) -> bool:
-    """Whether each event has an index of its own."""
+    """Return whether every event has a unique index."""
     if int(indexes.min()) < 0:
         return False
     return bool(np.all(np.diff(indexes) > 0)) or len(np.unique(indexes)) == len(indexes)
 
 
 def _first_early(times: Ints) -> int | None:
-    """The first event that is earlier than one before it; events without a time are ignored."""
+    """Return the first event that is earlier than its predecessor, ignoring untimed events."""
     timed = np.flatnonzero(times >= 0)
     decreases = np.flatnonzero(np.diff(times[timed]) < 0)
     return int(timed[decreases[0] + 1]) if len(decreases) else None
@@ -81,16 +81,17 @@ def _location(source: FileEvents, position: int) -> str:
     return f"operation {position + 1}" if line is None else f"line {line}"
 
 
-def _refuse_unordered(source: FileEvents, indexes: Ints) -> None:
-    """Refuse several histories one after another, if no times say how to merge them."""
+def _reject_unordered(source: FileEvents, indexes: Ints) -> None:
+    """Reject concatenated histories that have no times by which to merge them."""
     first_positions: dict[int, int] = {}
     for position, index in enumerate(indexes.tolist()):
         if index >= 0 and index in first_positions:
             raise source.malformed(
                 position,
-                f"index {index} occurs twice (first: {_location(source, first_positions[index])}), and "
-                "there are no times to order the events: check the histories one by one, or give each "
-                "event a time",
+                f"index {index} already occurred at "
+                f"{_location(source, first_positions[index])}, and the events have no times "
+                "to order them by. Check the histories separately, or give every event a "
+                "time",
             )
         first_positions[index] = position
 
@@ -100,7 +101,7 @@ def _by_index(source: FileEvents, indexes: Ints, times: Ints) -> OrderedEvents:
     orders = [Order(in_order(source, positions.tolist()))]
     if _first_early(times[positions]) is not None and int(times.min()) >= 0:
         clients = _Clients(source.ops, positions)
-        if not len(clients.set_back_events(times)):  # else the times are wrong
+        if not len(clients.set_back_events(times)):  # otherwise the times are unreliable
             orders.append(_order(source, clients, times))
     return OrderedEvents(tuple(orders), source.notes)
 
@@ -111,20 +112,24 @@ def _by_time(source: FileEvents, times: Ints, first_early: int | None) -> Ordere
     notes = source.notes
     if first_early is not None:
         note = (
-            f"{source.path}: {_location(source, first_early)} is earlier than a previous one: "
-            "events are sorted by their times"
+            f"{source.path}: the events were sorted by time, because "
+            f"{_location(source, first_early)} is out of order"
         )
         notes = (*notes, note)
     clients = _Clients(source.ops, np.arange(len(times)))
     set_back = clients.set_back_events(times)
-    if len(set_back) and not _pairs_up(source):  # the lines are out of order, not the clocks
+    # The lines are out of order; the clocks were not set back.
+    if len(set_back) and not _pairs_up(source):
         clients = _Clients(source.ops, np.argsort(times, kind="stable"))
         set_back = set_back[:0]
     if not len(set_back):
         return OrderedEvents((_order(source, clients, times),), notes)
     clocks = _set_back_text(source, clients, set_back)
-    notes = (*source.notes, f"{source.path}: {clocks}; each client's events keep their order")
-    if clients.count == 1:  # its lines are in order
+    notes = (
+        *source.notes,
+        f"{source.path}: {clocks}; each client's events were kept in file order",
+    )
+    if clients.count == 1:  # the lines of a single client are already in order
         return OrderedEvents((Order(in_file_order(source)),), notes)
     orders, untimed = _orders_of_set_back(source, clients, times, set_back)
     return OrderedEvents(orders, notes, clocks, untimed)
@@ -134,16 +139,16 @@ def _by_time(source: FileEvents, times: Ints, first_early: int | None) -> Ordere
 
 
 class _Clients:
-    """The events grouped by client, those of each client in order.
+    """The events grouped by client, in order within each client.
 
     Args:
-        positions: their positions, with those of each client in order.
+        positions: the positions of the events, in an order that is correct for each client.
 
     Attributes:
-        positions: positions of all events, grouped by client.
-        is_first: for each of these, whether it is the first event of its client.
-        count: number of clients, without the nemesis.
-        rank: for each event, its rank in the given order.
+        positions: the positions of all events, grouped by client.
+        is_first: whether each of these is the first event of its client.
+        count: the number of clients, not counting the nemesis.
+        rank: the rank of each event in the given order.
     """
 
     def __init__(self, ops: Sequence[Op], positions: Ints) -> None:
@@ -156,7 +161,7 @@ class _Clients:
         self.rank[positions] = np.arange(len(positions))
 
     def set_back_events(self, times: Ints) -> Ints:
-        """The events that are earlier than the previous one of the same client."""
+        """Return the events that are earlier than the previous event of the same client."""
         return self.positions[self._steps(times) < 0]
 
     def _steps(self, times: Ints) -> Ints:
@@ -165,7 +170,7 @@ class _Clients:
         return steps
 
     def corrected_times(self, times: Ints) -> tuple[Ints, Ints]:
-        """Ascending times, as if each clock had been right at the start, and right at the end."""
+        """Return two versions of ascending times: with clocks correct at the start, or at the end."""
         lag = np.cumsum(np.maximum(-self._steps(times), 0))
         first_rows = np.flatnonzero(self.is_first)
         client = np.cumsum(self.is_first) - 1
@@ -178,7 +183,7 @@ class _Clients:
 
 
 def _pairs_up(source: FileEvents) -> bool:
-    """Whether the lines of each client have its operations one after another."""
+    """Return whether each client's invocations and completions pair up in file order."""
     try:
         in_file_order(source)
     except MalformedFile:
@@ -187,7 +192,7 @@ def _pairs_up(source: FileEvents) -> bool:
 
 
 def _set_back_text(source: FileEvents, clients: _Clients, set_back: Ints) -> str:
-    """The client whose clock was set back, and where; of several, the first."""
+    """Describe the first clock that was set back, and where that happened."""
     position = int(set_back.min())
     who = (source.ops[position].ext or {}).get("process", int(clients.process[position]))
     text = f"the clock of process {who} was set back at {_location(source, position)}"
@@ -198,7 +203,7 @@ def _set_back_text(source: FileEvents, clients: _Clients, set_back: Ints) -> str
 def _orders_of_set_back(
     source: FileEvents, clients: _Clients, times: Ints, set_back: Ints
 ) -> tuple[tuple[Order, Order], Order]:
-    """Two orders, with the clocks right before or after the step, and one that ignores their times."""
+    """Return the orders for clocks correct before and after the jump, and one that ignores them."""
     is_completion = _are_completions(source, clients.process)
     is_affected = np.isin(clients.process, clients.process[set_back])
     untimed = np.where(
@@ -217,12 +222,12 @@ def _orders_of_set_back(
 
 
 def _order(source: FileEvents, clients: _Clients, times: Ints) -> Order:
-    """The events sorted by times that ascend for each client.
+    """Sort the events by time, given times that ascend for each client.
 
-    Within one tick the events of each client are numbered, invocations even and completions odd, and
-    sorted by these numbers.  If no number is above 1, all operations overlap that may have
-    overlapped.  Otherwise the order of the lines is more likely the true one if it agrees with the
-    times, as in a log that all clients share.
+    Within one tick, each client's events are numbered so that invocations are even and completions
+    are odd, and are sorted by these numbers. If no number exceeds 1, all operations that could have
+    overlapped do overlap. Otherwise the file order is used if it agrees with the times, because it
+    is probably the true order, as in a log that all clients share.
     """
     is_completion, positions = _are_completions(source, clients.process), clients.positions
     begins_tick = clients.is_first | (np.diff(times[positions], prepend=0) != 0)
@@ -245,7 +250,7 @@ def _order(source: FileEvents, clients: _Clients, times: Ints) -> Order:
 
 
 def _are_completions(source: FileEvents, process: Ints) -> Ints:
-    """1 for each event that is a completion, else 0."""
+    """Return 1 for each event that is a completion, and 0 for the others."""
     completions = map("invoke".__ne__, map(attrgetter("type"), source.ops))
     is_completion: Ints = np.fromiter(completions, np.int64, len(process))
     is_completion[process == NEMESIS] = 0

@@ -1,9 +1,9 @@
-r"""Reads text files in any Unicode encoding and with any line ends, which become ``\n``.
+r"""Reads text files in any Unicode encoding, and normalizes their line endings to ``\n``.
 
-A file may begin with a byte-order mark, be UTF-16 or UTF-32, and end its lines with CR LF, CR or NEL
-(mainframes).  ``read_text`` returns text, ``read_utf8`` bytes for a JSON decoder, ``open_text`` a
-stream for files that may not fit into memory.  Files in a code page are refused, because their bytes
-do not say which one it is.
+A file may start with a byte-order mark, be encoded in UTF-16 or UTF-32, and end its lines with CR
+LF, CR or NEL (used on mainframes). ``read_text`` returns a string, ``read_utf8`` returns bytes for
+a JSON decoder, and ``open_text`` returns a stream for files that may not fit in memory. Files in
+legacy code pages are rejected, because the code page cannot be detected from the bytes.
 """
 
 from __future__ import annotations
@@ -33,10 +33,10 @@ _BYTE_ORDER_MARKS: Final = (
 )
 _HEAD: Final = 1 << 16
 _RARE_ENDS: Final = ("\x85", "\u2028", "\u2029")
-"""They end lines only in a file without other line ends; elsewhere they may be part of a text."""
+"""These end lines only if the file has no other line endings. Otherwise they may be data."""
 _ENDS_WITHOUT_LF: Final = (b"\r", *(end.encode() for end in _RARE_ENDS))
 _DOS_END_OF_FILE: Final = b"\x1a"
-"""On Windows ``copy a+b c`` puts this at the end."""
+"""On Windows, ``copy a+b c`` appends this byte."""
 _COMPRESSIONS: Final = {
     b"\x1f\x8b": "gzip",
     b"PK\x03\x04": "zip",
@@ -51,34 +51,34 @@ def _reporting_errors(path: str | os.PathLike[str]) -> Iterator[None]:
     try:
         yield
     except OSError as error:
-        raise MalformedFile(path, None, f"cannot be read: {error.strerror}") from error
+        raise MalformedFile(path, None, f"cannot read the file: {error.strerror}") from error
 
 
 def read_text(path: str | os.PathLike[str]) -> str:
-    """The text of a file.
+    """Return the text of a file.
 
     Raises:
-        MalformedFile: the file cannot be read, or is no text.
+        MalformedFile: the file cannot be read, or is not text.
     """
     with _reporting_errors(path):
         return text_of(Path(path).read_bytes(), path)
 
 
 def read_utf8(path: str | os.PathLike[str]) -> bytes:
-    """The text of a file as UTF-8 without a mark; the same bytes if they are that already.
+    """Return the contents of a file as UTF-8 without a byte-order mark.
 
-    In a file without a mark, bytes that are not UTF-8 stay, and the decoder reports them.  CR LF stays,
-    too: it is white space in JSON.
+    In a file without a mark, invalid bytes are left for the decoder to report. CR LF is also
+    preserved, because it is whitespace in JSON.
 
     Raises:
-        MalformedFile: the file cannot be read, or does not have the encoding of its mark.
+        MalformedFile: the file cannot be read, or does not match its byte-order mark.
     """
     with _reporting_errors(path):
         return utf8_of(Path(path).read_bytes(), path)
 
 
 def utf8_of(data: bytes, path: str | os.PathLike[str]) -> bytes:
-    """As ``read_utf8``, from the file's bytes; ``path`` is for messages."""
+    """Like ``read_utf8``, but from the file's bytes. ``path`` is used only in messages."""
     encoding = _encoding(data)
     if not encoding.startswith("utf-8") or _has_rare_ends(data):
         return text_of(data, path).encode()
@@ -86,18 +86,18 @@ def utf8_of(data: bytes, path: str | os.PathLike[str]) -> bytes:
 
 
 def _has_rare_ends(data: bytes) -> bool:
-    """Whether the data have only rare line ends."""
+    """Return whether the data has line endings but no LF."""
     return b"\n" not in data and any(end in data for end in _ENDS_WITHOUT_LF)
 
 
 def text_of(data: bytes, path: str | os.PathLike[str]) -> str:
-    r"""The text of a file's bytes; ``path`` is for messages.
+    r"""Decode the bytes of a file. ``path`` is used only in messages.
 
     >>> text_of("a\r\nb".encode("utf-16"), "x")
     'a\nb'
 
     Raises:
-        MalformedFile: the data are no text.
+        MalformedFile: the data is not text.
     """
     try:
         text = data.decode(_encoding(data))
@@ -107,7 +107,7 @@ def text_of(data: bytes, path: str | os.PathLike[str]) -> str:
 
 
 def head_of(path: str | os.PathLike[str]) -> str:
-    """The first complete lines of a file, to recognise its format.
+    """Return the first complete lines of a file, for format detection.
 
     Raises:
         MalformedFile: the file cannot be read, or is compressed.
@@ -115,13 +115,17 @@ def head_of(path: str | os.PathLike[str]) -> str:
     with _reporting_errors(path), Path(path).open("rb") as file:
         head = file.read(_HEAD)
     if head.startswith(b"JEPSEN"):
-        raise MalformedFile(path, None, "is Jepsen's binary store; give history.edn beside it")
+        raise MalformedFile(
+            path,
+            None,
+            "the file is in Jepsen's binary format. Use the history.edn in the same directory",
+        )
     compression = next(
         (name for mark, name in _COMPRESSIONS.items() if head.startswith(mark)), None
     )
     if compression is not None:
         raise MalformedFile(
-            path, None, f"is compressed with {compression}; decompress it first"
+            path, None, f"the file is compressed with {compression}. Decompress it first"
         )
     text = _with_plain_ends(head.decode(_encoding(head), errors="replace"))
     complete_length = text.rfind("\n") + 1 if len(head) == _HEAD else 0
@@ -129,10 +133,10 @@ def head_of(path: str | os.PathLike[str]) -> str:
 
 
 def open_text(path: str | os.PathLike[str]) -> TextIO:
-    """The text of a file as a stream.  Reading raises UnicodeDecodeError if it is no text.
+    """Open a file as a text stream, which raises UnicodeDecodeError on invalid bytes.
 
     Raises:
-        MalformedFile: it cannot be read.
+        MalformedFile: the file cannot be read.
     """
     with _reporting_errors(path):
         with Path(path).open("rb") as file:
@@ -144,7 +148,7 @@ def open_text(path: str | os.PathLike[str]) -> TextIO:
 
 
 def _encoding(data: bytes) -> str:
-    """The encoding by the byte-order mark; without one, a zero byte in the first letter is UTF-16."""
+    """Detect the encoding from the byte-order mark or, for UTF-16, from a leading zero byte."""
     for mark, encoding in _BYTE_ORDER_MARKS:
         if data.startswith(mark):
             return encoding
@@ -166,11 +170,13 @@ def _undecodable(
 ) -> MalformedFile:
     if _encoding(data) not in ("utf-8", "utf-8-sig"):
         return MalformedFile(
-            path, None, f"not text in {error.encoding}, as its first bytes say"
+            path,
+            None,
+            f"the file starts like {error.encoding} text, but is not valid in that encoding",
         )
     line = data.count(b"\n", 0, error.start) + 1
     byte = f"byte 0x{data[error.start]:02x}"
-    return MalformedFile(path, line, f"is not UTF-8 text ({byte}); save it as UTF-8")
+    return MalformedFile(path, line, f"invalid UTF-8 ({byte}). Save the file as UTF-8")
 
 
 # --- compressed files and pipes ---------------------------------------------------------------
@@ -178,15 +184,15 @@ def _undecodable(
 
 EXPANDED_BYTES_MAX: Final = 1 << 30
 EXPANSION_MAX: Final = 200
-"""The limit on decompressed bytes per compressed byte.  Histories usually expand 5 to 30 times."""
+"""The maximum compression ratio. Histories usually have a ratio of 5 to 30."""
 _ANY_EXPANSION_BYTES: Final = 32 << 20
-"""Up to this size, a file may expand by any factor."""
+"""The compression ratio is not limited up to this decompressed size."""
 _BLOCK: Final = 1 << 20
 _GZIP: Final = b"\x1f\x8b"
 
 
 class _Copy(msgspec.Struct, frozen=True):
-    """A path that opens the copy and prints as the original."""
+    """A path that opens a temporary copy but is displayed as the original."""
 
     original: str
     copy: str
@@ -200,13 +206,13 @@ class _Copy(msgspec.Struct, frozen=True):
 
 @contextlib.contextmanager
 def plain_file(path: str | os.PathLike[str]) -> Iterator[str | os.PathLike[str]]:
-    """The path itself, or a temporary copy if it is a pipe or is compressed with gzip.
+    """Yield the path itself, or a temporary copy if it is a pipe or gzip-compressed.
 
-    Readers need a file more than once.  A copy has the name of its original in messages, and line
+    The readers need to read a file more than once. Messages show the original name, and line
     numbers refer to the decompressed text.
 
     Raises:
-        MalformedFile: the compressed data are truncated or damaged, or expand beyond the limits.
+        MalformedFile: the compressed data is truncated or corrupt, or exceeds the size limits.
         HostError: the copy cannot be written.
     """
     with contextlib.ExitStack() as stack:
@@ -223,14 +229,14 @@ def plain_file(path: str | os.PathLike[str]) -> Iterator[str | os.PathLike[str]]
                 path = _Decompressed(str(path), copy.name)
         except OSError as error:
             raise HostError(
-                f"{path}: cannot make a temporary copy: {error.strerror}; set TMPDIR to a "
+                f"{path}: cannot create a temporary copy: {error.strerror}. Set TMPDIR to a "
                 "directory with enough space"
             ) from error
         yield path
 
 
 class _Decompressed(_Copy, frozen=True):
-    """A copy that is not decompressed again, so that the limits cannot be multiplied."""
+    """A decompressed copy. It is never decompressed again, so nesting cannot multiply the limits."""
 
 
 def _is_gzip(path: str | os.PathLike[str]) -> bool:
@@ -250,10 +256,10 @@ def _decompress(path: str | os.PathLike[str], copy: IO[bytes]) -> None:
                 _check_expansion(path, size, file.tell())
                 copy.write(block)
     except EOFError:
-        problem = "the gzip data are truncated; copy or download the file again"
+        problem = "the gzip data is truncated. Copy or download the file again"
         raise MalformedFile(path, None, problem) from None
     except (gzip.BadGzipFile, zlib.error) as error:
-        raise MalformedFile(path, None, f"the gzip data are damaged ({error})") from None
+        raise MalformedFile(path, None, f"the gzip data is corrupt ({error})") from None
     copy.flush()
 
 
@@ -264,5 +270,8 @@ def _check_expansion(path: str | os.PathLike[str], size: int, compressed_size: i
         limit = f"{EXPANSION_MAX} times its compressed size"
     else:
         return
-    problem = f"expands to more than {limit}; if you trust the file, decompress it with gunzip"
+    problem = (
+        f"the file decompresses to more than {limit}. If you trust it, decompress it with "
+        "gunzip first"
+    )
     raise MalformedFile(path, None, problem)

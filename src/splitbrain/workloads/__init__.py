@@ -1,1 +1,1 @@
-"""Workloads, one file each: what clients do, what must hold, and how operations reach a system."""
+"""The built-in workloads, each of which defines operations, a client adapter and checkers."""

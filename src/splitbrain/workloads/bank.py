@@ -1,7 +1,7 @@
-"""``bank``: money is moved between accounts, and the total balance must not change.
+"""The ``bank`` workload, which transfers money between accounts and checks the total balance.
 
-An account that was never written has the opening balance, so that nothing has to be set up.  Reads
-return every account; every second read is a scan of the accounts that were written.
+An account that has never been written has the opening balance, so no setup is needed. Each read
+returns all accounts, and about half of the reads use a scan.
 """
 
 from __future__ import annotations
@@ -40,7 +40,12 @@ OPTIONS = BankOptions.declarations()
 
 
 def bank(spec: TestSpec) -> Workload:
-    """Txn: transfers between accounts; the total balance must not change."""
+    """Transfers between accounts must preserve the total balance (requires transactions).
+
+    Clients transfer small amounts between random accounts, and read all balances in one
+    transaction. Every read must add up to the initial total. No balance may be negative unless
+    ``overdraft`` is set.
+    """
     options, guarantee = BankOptions.of(spec), Guarantee.of(spec)
     accounts, opening, overdraft = options.accounts, options.opening, options.overdraft
     names = [f"bank-{number:08d}" for number in range(accounts)]
@@ -53,7 +58,9 @@ def bank(spec: TestSpec) -> Workload:
         source, target, amount = op.value["from"], op.value["to"], op.value["amount"]
         source_balance = await balance(txn, source, locking=locking) - amount
         if source_balance < 0 and not overdraft:
-            raise Definite("overdraft", f"account {source} holds {source_balance + amount}")
+            raise Definite(
+                "overdraft", f"account {source} has a balance of {source_balance + amount}"
+            )
         target_balance = await balance(txn, target, locking=locking) + amount
         await txn.put(names[source], source_balance)
         await txn.put(names[target], target_balance)
@@ -101,7 +108,7 @@ def bank(spec: TestSpec) -> Workload:
             return [("w", op.value["from"], -amount), ("w", op.value["to"], amount)]
         if op.f != "read" or not op.value:
             return []
-        # A wrong total is the bank checker's anomaly, and does not show that a transfer is lost.
+        # The bank checker reports a wrong total, which does not prove that a transfer was lost.
         is_balanced = sum(op.value.values()) == accounts * opening
         return [("r", int(n), held if is_balanced else None) for n, held in op.value.items()]
 

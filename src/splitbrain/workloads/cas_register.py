@@ -1,7 +1,8 @@
-"""``cas-register``: reads, writes and compare-and-swaps of single keys over five values.
+"""The ``cas-register`` workload: reads, writes and compare-and-swaps on single keys.
 
-Few values make a compare-and-swap succeed now and then; they also make the check hard, so a key gets
-100 to 200 operations and is retired after 20 crashed ones.
+It uses only five values by default, so that a compare-and-swap sometimes succeeds. Repeated values
+make the check expensive, so each key is retired after 100 to 200 operations, or after 20 with an
+unknown outcome.
 """
 
 from __future__ import annotations
@@ -28,7 +29,11 @@ OPTIONS = CasRegisterOptions.declarations()
 
 
 def cas_register(spec: TestSpec) -> Workload:
-    """Reads, writes and compare-and-swaps over five values."""
+    """Reads, writes and compare-and-swaps on single keys must be linearizable.
+
+    Values are drawn from a small set (five by default), so that a compare-and-swap sometimes
+    succeeds. Each key is checked separately.
+    """
     options = CasRegisterOptions.of(spec)
     values = options.values
 

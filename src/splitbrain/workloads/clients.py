@@ -1,4 +1,4 @@
-"""Building blocks for the clients of workloads: sessions, registers and compare-and-swap loops."""
+"""Building blocks for workload clients: sessions, registers and compare-and-swap loops."""
 
 from __future__ import annotations
 
@@ -15,53 +15,53 @@ from splitbrain.history.op import Op
 
 
 class SessionClient:
-    """Carries out operations by ``_do``, in a session that ``opener`` opens with a node."""
+    """A client that opens a session with ``opener``, and runs each operation with ``_do``."""
 
     def __init__(self, opener: Callable[[str], Awaitable[Any]], session: Any = None) -> None:
         self._opener = opener
         self._session = session
 
     async def open(self, node: str) -> Self:
-        """A client with a session of its own."""
+        """Return a copy of the client with a new session to the node."""
         session = await self._opener(node)
         client = copy.copy(self)
         client._session = session
         return client
 
     async def setup(self) -> None:
-        """Nothing to prepare: keys begin absent, and sets, logs and queues empty."""
+        """Do nothing, because keys start out absent, and sets, logs and queues start out empty."""
 
     async def invoke(self, op: Op) -> Op:
-        """Do the operation; its completion has the value that ``_do`` returns."""
+        """Run the operation, and return a completion with the result of ``_do``."""
         if self._session is None:
-            raise HarnessError("this client was not opened")
+            raise HarnessError("invoke was called on a client that has not been opened")
         return msgspec.structs.replace(op, type="ok", value=await self._do(self._session, op))
 
     async def _do(self, session: Any, op: Op) -> Any:
         raise NotImplementedError
 
     async def teardown(self) -> None:
-        """Leave the data, so that they can be inspected."""
+        """Leave the data in place, so that it can be inspected."""
 
     async def close(self) -> None:
         await close_session(self._session)
 
 
 async def close_session(session: Any) -> None:
-    """Close a session; its ``close`` method is optional."""
+    """Close a session, if it has a ``close`` method."""
     if hasattr(session, "close"):
         await session.close()
 
 
 class KvClient(SessionClient):
-    """read, write, cas, delete on one key: each is one call of a ``Kv`` session."""
+    """Maps each read, write, cas and delete to one call on a ``Kv`` session."""
 
     def __init__(self, open_kv: OpenKv, session: Kv | None = None) -> None:
         super().__init__(open_kv, session)
 
     @property
     def _open_kv(self) -> OpenKv:
-        """The opener, under the name that subclasses in plugins read and assign."""
+        """An alias of ``_opener`` that subclasses in plugins read and assign."""
         return self._opener
 
     @_open_kv.setter
@@ -80,18 +80,20 @@ class KvClient(SessionClient):
         elif op.f == "delete":
             await session.delete(key)
         else:
-            raise HarnessError(f"a register has no operation {op.f!r}")
+            raise HarnessError(
+                f"unknown register operation {op.f!r}: expected read, write, cas or delete"
+            )
         return op.value
 
 
 def of_kind(value: Any, kind: type, key: str) -> Any:
-    """The value of a key, if it is absent or has the type that the workload writes.
+    """Return a key's value after checking that it is None or of the type that the workload writes.
 
     >>> of_kind([1], list, "x"), of_kind(None, int, "x")
     ([1], None)
 
     Raises:
-        Undecodable: no client can have written it.
+        Undecodable: the value has another type, so no client can have written it.
     """
     kinds = (list, tuple) if kind is list else (kind,)  # some sessions return tuples for lists
     if value is not None and not isinstance(value, kinds):
@@ -100,52 +102,56 @@ def of_kind(value: Any, kind: type, key: str) -> Any:
 
 
 CONTENDED: Final = "contended"
-"""The code if other clients were faster in every attempt; that is an answer, and no refusal."""
+"""The error code for losing the race in every attempt. It does not count as unavailability."""
 
 
 class CasOptions(Options, owner="workloads"):
     tries: int = option(
-        10, "Maximum number of compare-and-swap attempts for one change.", between=(1, MOST)
+        10, "Maximum number of compare-and-swap attempts for one update.", between=(1, MOST)
     )
 
 
 async def change(
     session: Kv, key: str, alter: Callable[[Any], Any], *, kind: type = object, tries: int
 ) -> Any:
-    """Replace the value of ``key`` (None if absent) by the result of ``alter``; return the new value.
+    """Replace the value of ``key`` (None if absent) with ``alter(value)``, and return the result.
 
-    A compare-and-swap that fails with a mismatch changed nothing, so it is attempted up to ``tries``
-    times.  One with an unknown outcome is not retried, because its change could then happen twice.
-    ``alter`` must not modify the old value, which the system compares.
+    A compare-and-swap that fails with a mismatch had no effect, so it is attempted up to ``tries``
+    times. One with an unknown outcome is not retried, because the update could then be applied
+    twice. ``alter`` must not modify its argument, which is sent as the expected value.
 
     Raises:
-        Definite: ``contended`` if each attempt met another value; or the session refused.
-        Undecodable: the key holds a value of another kind.
-        Exception: the outcome is unknown; the change may have happened.
+        Definite: every attempt found a different value (``contended``), or the session rejected a
+            request.
+        Undecodable: the key holds a value of the wrong type.
+        Exception: the outcome is unknown, and the update may have been applied.
     """
     current = await session.get(key)
     for _ in range(tries):
         new_value = alter(of_kind(current, kind, key))
         try:
             await session.cas(key, current, new_value)
-        except Definite as refusal:
-            if refusal.code != "cas-mismatch":
+        except Definite as rejection:
+            if rejection.code != "cas-mismatch":
                 raise
-            is_untold = refusal.observed is UNTOLD
-            current = await session.get(key) if is_untold else refusal.observed
+            is_unreported = rejection.observed is UNTOLD
+            current = await session.get(key) if is_unreported else rejection.observed
         else:
             return new_value
-    raise Definite(CONTENDED, f"another value each of {tries} times")
+    raise Definite(CONTENDED, f"the value changed during each of {tries} attempts")
 
 
 class Rpc(Protocol):
-    """A session of the vocabulary ``rpc``: requests to one node, each with a type and fields."""
+    """A session for the ``rpc`` vocabulary, which sends typed requests to one node."""
 
     async def call(self, kind: str, *reply_fields: str, **fields: Any) -> Mapping[str, Any]:
-        """The reply, which has the ``reply_fields``; ``Definite`` if the request was not done."""
+        """Send a request, and return a response that contains the ``reply_fields``.
+
+        Raise ``Definite`` if the request was not executed.
+        """
 
     async def close(self) -> None:
-        """End the session."""
+        """Close the session."""
 
 
 OpenRpc = Callable[[str], Awaitable[Rpc]]

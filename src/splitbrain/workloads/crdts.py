@@ -1,12 +1,13 @@
-"""Data of which every node has a replica: broadcast messages, growing sets, and counters (CRDTs).
+"""Workloads for data that every node replicates: broadcast messages, sets and counters (CRDTs).
 
     broadcast    messages that must reach every node
-    g-set        a set to which elements are added
-    g-counter    a counter to which numbers are added
-    pn-counter   the same, also with negative numbers
+    g-set        a grow-only set
+    g-counter    a grow-only counter
+    pn-counter   a counter that can also be decremented
 
-Each node is read directly.  At the end all are read until they agree and nothing is missing, but no
-longer than ``converge-seconds`` after the last change: elements that are missing then are lost.
+Each node is read directly. At the end, all nodes are read until they agree and nothing is missing,
+or until ``converge-seconds`` have passed since the last change. Elements that are still missing
+count as lost.
 """
 
 from __future__ import annotations
@@ -38,11 +39,11 @@ OPTIONS = CrdtOptions.declarations()
 
 _PAUSE_NS: Final = 200_000_000
 _DELTA_MAX: Final = 5
-"""The largest number that is added to a counter."""
+"""The largest amount that is added to a counter."""
 
 
 class RequestFields(msgspec.Struct, frozen=True):
-    """The request that adds, its field for the value, and the field with the result of a read."""
+    """The type and value field of an add request, and the result field and type of a read."""
 
     request_type: str
     value_field: str
@@ -63,7 +64,7 @@ class ReplicatedDataClient(SessionClient):
             await session.call(fields.request_type, **{fields.value_field: op.value})
             return op.value
         if op.f != "read":
-            raise HarnessError(f"{fields.request_type} has no operation {op.f!r}")
+            raise HarnessError(f"unknown operation {op.f!r}: expected add or read")
         value = (await session.call("read", fields.result_field))[fields.result_field]
         if not isinstance(value, fields.result_type) or isinstance(value, bool):
             raise Undecodable(value)
@@ -71,7 +72,7 @@ class ReplicatedDataClient(SessionClient):
 
 
 class RandomOperations(msgspec.Struct, frozen=True, kw_only=True):
-    """Endless: draws each operation, for a random free process."""
+    """Generates an endless stream of random operations, each for a random free process."""
 
     draw: DrawOp
     unique: int = 1
@@ -89,17 +90,17 @@ class RandomOperations(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Goal(Protocol):
-    """What the value of each node should have at the end."""
+    """The value that every node should eventually have."""
 
     def after_add(self, event: Op) -> Goal:
-        """The goal after the completion of an add."""
+        """Return the goal after an add has completed."""
 
     def is_reached(self, value: Any) -> bool:
-        """Whether this value of a node has everything."""
+        """Return whether a node's value includes all acknowledged adds."""
 
 
 class AllAdded(msgspec.Struct, frozen=True):
-    """For a set: a chain of pairs, so that adding an element takes constant time."""
+    """The goal for a set, stored as a linked list so that adding an element takes constant time."""
 
     chain: Any = None
 
@@ -115,17 +116,17 @@ class AllAdded(msgspec.Struct, frozen=True):
         return True
 
 
-class RightSum(msgspec.Struct, frozen=True):
-    """For a counter: the sum, and the numbers whose adding has an unknown outcome."""
+class ExpectedSum(msgspec.Struct, frozen=True):
+    """The goal for a counter: the acknowledged total, and the adds with an unknown outcome."""
 
     total: int = 0
     unknown_adds: tuple[int, ...] = ()
 
     def after_add(self, event: Op) -> Goal:
         if event.type == "ok":
-            return RightSum(self.total + event.value, self.unknown_adds)
+            return ExpectedSum(self.total + event.value, self.unknown_adds)
         if event.type == "info":
-            return RightSum(self.total, (*self.unknown_adds, event.value))
+            return ExpectedSum(self.total, (*self.unknown_adds, event.value))
         return self
 
     def is_reached(self, value: Any) -> bool:
@@ -133,16 +134,16 @@ class RightSum(msgspec.Struct, frozen=True):
 
 
 class ReadUntilAgreed(msgspec.Struct, frozen=True, kw_only=True):
-    """Reads each node repeatedly until all agree and nothing is missing, or the time is up.
+    """Reads each node repeatedly until all nodes agree and nothing is missing, or time runs out.
 
     Attributes:
-        nodes: how many there are: worker w is bound to node w.
-        settle_ns: how long after the last change a node may still miss something.
-        goal: learned from the events of the main phase.
-        next_read_ns: when each worker may read next; None before the first read.
+        nodes: the number of nodes. Worker w is bound to node w.
+        settle_ns: how long after the last change a node may still be incomplete.
+        goal: the expected value, collected from the events of the main phase.
+        next_read_ns: when each worker may read next, or None before the first read.
         last_new_ns: when a read last returned a new value.
         values_read: every distinct value that was read.
-        latest_values: the value that each worker read last.
+        latest_values: the last value that each worker read.
     """
 
     nodes: int
@@ -174,7 +175,7 @@ class ReadUntilAgreed(msgspec.Struct, frozen=True, kw_only=True):
         return Emit(op, msgspec.structs.replace(self, next_read_ns=tuple(next_read_ns)))
 
     def _has_ended(self, readers: list[int]) -> bool:
-        """Whether all agree; or the time is up, and each node was read twice since then."""
+        """Return whether all nodes agree, or each has been read twice since time ran out."""
         assert self.next_read_ns is not None
         values = {self.latest_values.get(thread) for thread in readers}
         if len(values) == 1 and None not in values and self.goal.is_reached(*values):
@@ -219,7 +220,7 @@ def _workload(
         final_generator=ReadUntilAgreed(
             nodes=len(spec.nodes),
             settle_ns=round(settle_s * 1e9),
-            goal=RightSum() if is_counter else AllAdded(),
+            goal=ExpectedSum() if is_counter else AllAdded(),
         ),
         client=lambda opener: ReplicatedDataClient(opener, fields),
         checkers={
@@ -231,25 +232,43 @@ def _workload(
 
 
 def broadcast(spec: TestSpec) -> Workload:
-    """Messages sent to any node must reach every node."""
+    """Messages broadcast through any node must eventually reach every node.
+
+    Clients send unique messages to individual nodes and read the messages that each node has
+    received. Every acknowledged message must reach all nodes within ``converge-seconds``.
+    """
     fields = RequestFields("broadcast", "message", "messages", list)
     return _workload("broadcast", spec, fields, lambda _, unique: unique)
 
 
 def g_set(spec: TestSpec) -> Workload:
-    """Elements added at any node must reach every node's set."""
+    """Elements added to a grow-only set at any node must eventually reach every node.
+
+    Clients add unique elements at individual nodes and read each node's set. Every acknowledged
+    element must reach all nodes within ``converge-seconds``.
+    """
     fields = RequestFields("add", "element", "value", list)
     return _workload("g-set", spec, fields, lambda _, unique: unique)
 
 
 def g_counter(spec: TestSpec) -> Workload:
-    """Numbers added at any node must be counted once by every node."""
+    """Increments of a grow-only counter at any node must be counted once by every node.
+
+    Clients add non-negative amounts at individual nodes. Within ``converge-seconds``, every node
+    must return the sum of all acknowledged increments, plus any subset of those with an unknown
+    outcome.
+    """
     fields = RequestFields("add", "delta", "value", int)
     return _workload("g-counter", spec, fields, lambda stream, _: stream.randint(0, _DELTA_MAX))
 
 
 def pn_counter(spec: TestSpec) -> Workload:
-    """Like g-counter, also with negative numbers."""
+    """Increments and decrements of a counter must be counted once by every node.
+
+    Clients add positive and negative amounts at individual nodes. Within ``converge-seconds``,
+    every node must return the sum of all acknowledged amounts, plus any subset of those with an
+    unknown outcome.
+    """
     fields = RequestFields("add", "delta", "value", int)
     return _workload(
         "pn-counter", spec, fields, lambda stream, _: stream.randint(-_DELTA_MAX, _DELTA_MAX)

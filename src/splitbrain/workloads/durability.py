@@ -1,4 +1,4 @@
-"""Adds the durability check to a workload: acknowledged writes must be in the final reads."""
+"""Adds the durability check, which requires the final reads to include all acknowledged writes."""
 
 from __future__ import annotations
 
@@ -26,12 +26,12 @@ from splitbrain.workloads.txn_keys import FINAL
 class DurabilityOptions(Options, owner="workloads"):
     check_durability: bool = option(
         True,
-        "Report acknowledged writes that are lost, even if the isolation level permits that.",
+        "Report lost acknowledged writes, even if the isolation level would allow them.",
     )
     catch_up_seconds: float = option(
         10.0,
-        "Seconds that a replica may make no progress before writes that are missing from the "
-        "final reads count as lost.",
+        "Seconds to wait for a replica that makes no progress before counting the writes "
+        "missing from its final reads as lost.",
     )
 
 
@@ -45,7 +45,7 @@ def with_durability(
     accesses: Callable[[Op], Iterable[Access]],
     name_key: Callable[[Any], str] = "key {}".format,
 ) -> Workload:
-    """The workload with the durability check; see ``Durability`` for the arguments."""
+    """Add the durability check to a workload. ``Durability`` describes the arguments."""
     options = DurabilityOptions.of(spec)
     if not options.check_durability:
         return workload
@@ -54,7 +54,8 @@ def with_durability(
         data_type=data_type,
         accesses=accesses,
         catch_up_s=options.catch_up_seconds,
-        # Systems with timestamps serve final reads from leaders, so all nodes return the same.
+        # Systems with timestamps serve final reads from leaders, so every node returns the same
+        # result.
         every_node=is_transactional and not spec.timestamps,
         final_ext=FINAL if is_transactional else None,
         name_key=name_key,
@@ -64,7 +65,7 @@ def with_durability(
 
 
 def with_catch_up(workload: Workload, spec: TestSpec) -> Workload:
-    """A set workload whose replicas may lag.  Its own checker reports the elements that are lost."""
+    """Let the replicas of a set workload lag. The set checker still reports lost elements."""
     durability = with_durability(workload, spec, Elements(), single_key("add")).durability
     if durability is None:
         return workload
@@ -74,6 +75,6 @@ def with_catch_up(workload: Workload, spec: TestSpec) -> Workload:
 
 
 def single_key(write: str) -> Callable[[Op], Iterable[Access]]:
-    """The accesses of a workload whose functions, ``read`` and ``write``, use one key each."""
+    """Return the ``accesses`` function for a workload of single-key reads and writes."""
     kinds = {"read": "r", write: "w"}
     return lambda op: [(kinds[op.f], op.key, op.value)] if op.f in kinds else []

@@ -1,4 +1,4 @@
-"""``echo``: every node must echo the messages that it receives; the first test of a new program."""
+"""The ``echo`` workload, which is the simplest first test for a new program."""
 
 from __future__ import annotations
 
@@ -15,24 +15,28 @@ from splitbrain.workloads.clients import Rpc, SessionClient
 
 
 class EchoClient(SessionClient):
-    """``echo``: the node's answer must be what it was sent."""
+    """Sends ``echo`` requests and returns the echoed message."""
 
     async def _do(self, session: Rpc, op: Op) -> Any:
         if op.f != "echo":
-            raise HarnessError(f"echo has no operation {op.f!r}")
+            raise HarnessError(f"unknown operation {op.f!r}: expected echo")
         return (await session.call("echo", "echo", echo=op.value))["echo"]
 
 
 def echo(spec: TestSpec) -> Workload:
-    """Every node must echo the messages that it receives."""
+    """Every node must echo back the messages that it receives.
 
-    def say(test: object, ctx: Context) -> dict[str, str]:
+    Clients send random messages, and each response must equal its request. Use it to verify that a
+    new program starts and speaks the protocol.
+    """
+
+    def make_request(test: object, ctx: Context) -> dict[str, str]:
         return {"f": "echo", "value": f"Please say {ctx.random.randrange(1000)}"}
 
     return Workload(
         name="echo",
         vocabulary="rpc",
-        generator=lift(say),
+        generator=lift(make_request),
         client=EchoClient,
         checkers={"echo": EchoChecker()},
         functions=("echo",),

@@ -1,7 +1,7 @@
-"""``kafka``: messages are sent to logs, and consumers poll them from their committed offsets.
+"""The ``kafka`` workload, in which clients append to logs and poll from committed offsets.
 
-Each session is a consumer.  It starts after the last committed offset, polls, and commits what it has
-received.  At the end every log is read from the beginning.
+Each session is a consumer. It starts after the last committed offset, polls, and commits the offset
+of what it received. At the end, every log is read from the beginning.
 """
 
 from __future__ import annotations
@@ -29,14 +29,14 @@ OPTIONS = KafkaOptions.declarations()
 
 _POLLS_MAX: Final = 10_000
 _WAIT_NS: Final = 2_000_000_000
-"""The wait before the final reads, so that all nodes have everything by then."""
+"""The delay before the final reads, which lets all nodes catch up."""
 
 
 class LogClient(SessionClient):
-    """``send``, ``poll``, and ``read``, which polls from the beginning to the end of the log."""
+    """Implements ``send``, ``poll`` and ``read``, which polls a whole log from the beginning."""
 
     _offsets: dict[str, int]
-    """By log, the next offset to poll."""
+    """The next offset to poll in each log."""
 
     async def open(self, node: str) -> Self:
         client = await super().open(node)
@@ -46,20 +46,23 @@ class LogClient(SessionClient):
     async def _do(self, session: Rpc, op: Op) -> Any:
         log = str(op.key)
         if op.f == "send":
-            answer = await session.call("send", "offset", key=log, msg=op.value)
-            if type(answer["offset"]) is not int:
-                raise HarnessError(f"a message was sent to offset {answer['offset']!r}")
-            return [answer["offset"], op.value]
+            response = await session.call("send", "offset", key=log, msg=op.value)
+            if type(response["offset"]) is not int:
+                raise HarnessError(
+                    f"send returned the invalid offset {response['offset']!r}: expected an "
+                    "integer"
+                )
+            return [response["offset"], op.value]
         if op.f == "poll":
             return await self._poll_next(session, log)
         if op.f == "read":
             return await _read_all(session, log)
-        raise HarnessError(f"a log has no operation {op.f!r}")
+        raise HarnessError(f"unknown log operation {op.f!r}: expected send, poll or read")
 
     async def _poll_next(self, session: Rpc, log: str) -> list[Any]:
         if log not in self._offsets:
-            answer = await session.call("list_committed_offsets", "offsets", keys=[log])
-            self._offsets[log] = answer["offsets"].get(log, -1) + 1
+            response = await session.call("list_committed_offsets", "offsets", keys=[log])
+            self._offsets[log] = response["offsets"].get(log, -1) + 1
         begin = self._offsets[log]
         messages = await _poll(session, log, begin)
         if messages:
@@ -72,7 +75,7 @@ class LogClient(SessionClient):
 
 
 async def _poll(session: Rpc, log: str, begin: int) -> list[list[Any]]:
-    """The messages from that offset on, as many as the node returns."""
+    """Return the messages that the node returns for one poll from the given offset."""
     logs: Mapping[str, Any] = (await session.call("poll", "msgs", offsets={log: begin}))["msgs"]
     messages = logs.get(log) or []
     if not all(
@@ -94,7 +97,11 @@ async def _read_all(session: Rpc, log: str) -> list[Any]:
 
 
 def kafka(spec: TestSpec) -> Workload:
-    """Messages keep their offsets in a log, and no consumer skips one."""
+    """Messages in Kafka-style logs must keep their offsets, and consumers must not skip any.
+
+    Clients send unique messages to several logs, poll them and commit offsets. The check reports
+    lost, duplicated and reordered messages, and offsets that hold different messages.
+    """
     options = KafkaOptions.of(spec)
     reads = options.read_share
 

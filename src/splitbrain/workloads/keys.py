@@ -1,9 +1,10 @@
-"""A sliding window of keys: many short histories instead of one long one.
+"""A sliding window of keys, which produces many short histories instead of one long one.
 
-Checking one key's history is exponential in the number of concurrent operations, so a key is retired
-after a limited number of operations or crashed processes, and a new one takes its place.  Several keys
-are in use at once, so that each lives from before a fault until after it: a write that a deposed leader
-acknowledged is read again, on the same key, after the next leader was elected.
+The cost of checking one key is exponential in the number of concurrent operations. Each key is
+therefore retired and replaced after a limited number of operations or crashed processes. Several
+keys are in use at a time, so that a key stays in use from before a fault until after it. For
+example, a write that a deposed leader acknowledged is read again after the next leader has been
+elected.
 
 The final reads cover every key that was used, either once or on every node.
 """
@@ -23,49 +24,56 @@ from splitbrain.history.op import Op
 
 
 class KeyCount(Options, owner="workloads"):
-    keys: int = option(6, "Number of keys in use at once.", between=(1, MOST))
+    keys: int = option(6, "Number of keys in use at the same time.", between=(1, MOST))
 
 
 class Window(KeyCount):
     key_skew: float = option(
         0.0,
-        "How strongly operations prefer the oldest keys in use (0: all keys are equally likely).",
+        "How strongly operations favor the oldest keys in use (0: all keys are equally likely).",
         between=(0.0, 10.0),
     )
 
 
 class KeyWindow(Window):
     ops_per_key_min: int = option(
-        100, "Minimum number of operations on each key.", between=(1, MOST)
+        100,
+        "Minimum number of operations on a key before it is replaced by a new one.",
+        between=(1, MOST),
     )
     ops_per_key_max: int = option(
-        200, "Maximum number of operations on each key.", between=(1, MOST)
+        200,
+        "Maximum number of operations on a key before it is replaced by a new one.",
+        between=(1, MOST),
     )
 
 
 class ReadShare(Options, owner="workloads"):
-    read_share: float = option(0.5, "Share of operations that are reads.", between=(0.0, 1.0))
+    read_share: float = option(
+        0.5, "Fraction of operations that are reads.", between=(0.0, 1.0)
+    )
 
 
 class ConvergenceOptions(Options, owner="workloads"):
     converge_seconds: float = option(
         2.0,
-        "Seconds after the last change by which all nodes must agree, in workloads that do not "
-        "require linearizability.",
+        "Seconds that nodes may take to agree after the last change, in workloads that do "
+        "not require linearizability.",
     )
 
 
 class StalenessOptions(Options, owner="workloads"):
-    # An integer is not converted, because results record the bound as it was given.
+    # An integer is not converted to a float, because results record the bound as it was given.
     staleness_bound: int | float = option(
         5.0,
-        "Seconds that a read may lag behind, with promise=bounded-staleness or read-from=stale.",
+        "Maximum staleness of a read in seconds, with promise=bounded-staleness or "
+        "read-from=stale.",
         between=(0.0, MOST),
     )
 
 
 def hot_key_count(count: int, skew: float, stream: Stream) -> int:
-    """The number of oldest keys from which an operation chooses its key.
+    """Draw the number of oldest keys from which the next operation chooses its key.
 
     >>> from splitbrain.env.random import Random
     >>> stream = Random(1).stream("doc")
@@ -82,7 +90,7 @@ DrawOp = Callable[[Stream, int], tuple[str, Any]]
 
 
 class _Key(msgspec.Struct, frozen=True, gc=False):
-    """A key in use, with the number of its remaining operations and of its crashed ones."""
+    """A key in use, with its counts of remaining operations and of those that ended in ``info``."""
 
     key: int
     ops_left: int
@@ -90,13 +98,13 @@ class _Key(msgspec.Struct, frozen=True, gc=False):
 
 
 class SlidingKeys(msgspec.Struct, frozen=True, kw_only=True):
-    """Endless random operations on random keys of the window.
+    """Generates an endless stream of random operations on random keys in the window.
 
     Attributes:
-        width: keys in use at once.
-        least: each key gets between ``least`` and ``most`` operations.
-        skew: the option ``key-skew``.
-        crashes: a key is retired once this many of its operations ended in ``info``.
+        width: the number of keys in use at a time.
+        least: the minimum number of operations per key. ``most`` is the maximum.
+        skew: the value of the ``key-skew`` option.
+        crashes: a key is retired once this many of its operations have ended in ``info``.
         window: the keys in use.
         unique: the next unique integer.
     """
@@ -112,7 +120,7 @@ class SlidingKeys(msgspec.Struct, frozen=True, kw_only=True):
     unique: int = 1
 
     def op(self, test: Mapping[str, Any], ctx: Context) -> Offer:
-        """An operation for a random free process, now."""
+        """Offer an operation for a random free process, to start immediately."""
         process = ctx.some_free_process()
         if process is None:
             return PENDING
@@ -136,7 +144,7 @@ class SlidingKeys(msgspec.Struct, frozen=True, kw_only=True):
         return tuple(window), next_key
 
     def _with(self, window: tuple[_Key, ...], next_key: int, unique: int) -> SlidingKeys:
-        # Written out, because msgspec.structs.replace takes several times as long.
+        # Spelled out, because msgspec.structs.replace is several times slower.
         return SlidingKeys(
             draw=self.draw,
             width=self.width,
@@ -150,7 +158,7 @@ class SlidingKeys(msgspec.Struct, frozen=True, kw_only=True):
         )
 
     def update(self, test: Mapping[str, Any], ctx: Context, event: Op) -> Generator:
-        """Counts crashed operations against their key."""
+        """Count an operation that ended in ``info`` against its key."""
         if event.type != "info" or event.key is None:
             return self
         window = []
@@ -164,16 +172,16 @@ class SlidingKeys(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def sliding_keys(draw: DrawOp, options: KeyWindow) -> SlidingKeys:
-    """The generator for a workload's options.
+    """Create the generator for a workload's options.
 
     Raises:
-        RequestError: the minimum number of operations of a key is above the maximum.
+        RequestError: the minimum number of operations per key exceeds the maximum.
     """
     least, most = options.ops_per_key_min, options.ops_per_key_max
     if least > most:
         raise RequestError(
-            f"options ops-per-key-min={least} and ops-per-key-max={most}: the first must not be "
-            "larger; set both"
+            f"option ops-per-key-min={least} must not exceed ops-per-key-max={most}. Set "
+            "both options"
         )
     return SlidingKeys(
         draw=draw, width=options.keys, least=least, most=most, skew=options.key_skew
@@ -181,13 +189,14 @@ def sliding_keys(draw: DrawOp, options: KeyWindow) -> SlidingKeys:
 
 
 class FinalReads(msgspec.Struct, frozen=True, kw_only=True):
-    """Reads each key that was ever used; the keys are learned from the events of the test.
+    """Reads every key that was used. The keys are collected from the events of the test.
 
-    A later read reveals an acknowledged write that was lost, so a read that fails is retried.
+    Failed reads are retried, because only a successful read can reveal a lost write.
 
     Attributes:
         keys: one more than the highest key so far.
-        retries: how many retries are left, so that the test also ends if the system is dead.
+        retries: the number of retries left, which ensures that the test ends even if the system is
+            down.
     """
 
     keys: int = 0
@@ -211,7 +220,7 @@ class FinalReads(msgspec.Struct, frozen=True, kw_only=True):
         return Emit(op, next_generator)
 
     def update(self, test: Mapping[str, Any], ctx: Context, event: Op) -> Generator:
-        """Record the highest key, and after the first final read, failed reads."""
+        """Track the highest key and, once the final reads have begun, the reads that failed."""
         key = event.key
         if not isinstance(key, int):
             return self
@@ -226,18 +235,18 @@ class FinalReads(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class FinalReadsByAll(msgspec.Struct, frozen=True, kw_only=True):
-    """For each worker a read of each key; the keys are learned from the events of the test.
+    """Makes every worker read every key. The keys are collected from the events of the test.
 
-    Workers are bound to nodes, so this shows writes that are missing on one replica.
-    A read that fails is retried by the same worker, ``retries`` times in all: a system that no longer
-    answers must not keep the test from ending.
+    Workers are bound to nodes, so this reveals writes that are missing on a single replica. A
+    failed read is retried by the same worker. The total number of retries is limited, so that the
+    test ends even if the system is down.
 
     Attributes:
-        wait_ns: how long to wait between the last event of the main phase and the first read.
+        wait_ns: the delay between the last event of the main phase and the first read.
         keys: one more than the highest key so far.
-        next_keys: the next key of each thread.
-        failed_reads: (thread, key) of reads that failed.
-        last_ns: when the last event before the first read happened.
+        next_keys: the next key for each thread.
+        failed_reads: the (thread, key) pairs of reads that failed.
+        last_ns: the time of the last event before the first read.
     """
 
     wait_ns: int = 0
@@ -248,7 +257,7 @@ class FinalReadsByAll(msgspec.Struct, frozen=True, kw_only=True):
     last_ns: int = 0
 
     def op(self, test: Mapping[str, Any], ctx: Context) -> Offer:
-        """A read of the next key by some free worker that has keys left."""
+        """Offer a read of the next key to a free worker that still has keys to read."""
         if all(self._next_key(thread) is None for thread in ctx.threads):
             return None
         threads = [thread for thread in ctx.free_threads if self._next_key(thread) is not None]
@@ -278,7 +287,7 @@ class FinalReadsByAll(msgspec.Struct, frozen=True, kw_only=True):
         )
 
     def update(self, test: Mapping[str, Any], ctx: Context, event: Op) -> Generator:
-        """Record the highest key and the time of the last event; after the first read, failed reads."""
+        """Track the highest key and the last event or, once the reads have begun, failed reads."""
         key = event.key
         if not isinstance(key, int):
             return self

@@ -1,10 +1,11 @@
-"""``kv``: reads, writes, deletes, compare-and-swaps and appends of single raw keys.
+"""The ``kv`` workload: reads, writes, deletes, compare-and-swaps and appends on single raw keys.
 
-Every write, swap and append has a text of its own, so that a value shows where it came from:
-``w7+9+12`` is that of write 7, followed by the appends 9 and 12.  A compare-and-swap expects the last
-known value of its key, so that it often succeeds.
+Every write, compare-and-swap and append uses a unique string, so a value shows where it came from.
+For example, ``w7+9+12`` is write 7 followed by appends 9 and 12. A compare-and-swap expects the
+last known value of its key, so that it often succeeds.
 
-An append consists of a read and compare-and-swaps, and takes effect with the one that succeeds.
+An append is implemented as a read followed by a compare-and-swap loop, and takes effect at the
+attempt that succeeds.
 """
 
 from __future__ import annotations
@@ -46,7 +47,7 @@ _CHANGES: Final = ("write", "write", "cas", "cas", "append", "append", "delete")
 
 
 def expect_last_read(generator: Generator) -> Generator:
-    """Lets each cas expect the value that was last read from its key."""
+    """Make each cas expect the last known value of its key."""
 
     def compare(op: Op, last_read: Mapping[Any, Any], ctx: Context) -> Op:
         if op.f != "cas":
@@ -57,7 +58,7 @@ def expect_last_read(generator: Generator) -> Generator:
 
 
 def _learn_value(last_read: Mapping[Any, Any], event: Op) -> Mapping[Any, Any]:
-    """The last known values of the keys after an event."""
+    """Return the last known values of the keys after an event."""
     if event.type == "fail" and event.ext is not None and "observed" in event.ext:
         value = event.ext["observed"]
     elif event.type != "ok" or event.f == "append":
@@ -73,7 +74,7 @@ def _learn_value(last_read: Mapping[Any, Any], event: Op) -> Mapping[Any, Any]:
 
 
 class KvTextClient(KvClient):
-    """The register's operations, and ``append`` of texts."""
+    """A register client that also supports ``append`` on strings."""
 
     def __init__(self, open_kv: OpenKv, tries: int) -> None:
         super().__init__(open_kv)
@@ -90,7 +91,11 @@ class KvTextClient(KvClient):
 
 
 def kv(spec: TestSpec) -> Workload:
-    """Reads, writes, deletes, compare-and-swaps and appends of single keys."""
+    """Reads, writes, deletes, compare-and-swaps and appends on keys must be linearizable.
+
+    Every update uses a unique string, so a value shows which operations produced it. Each key is
+    checked separately.
+    """
     options = KvOptions.of(spec)
     reads, tries = options.read_share, options.tries
 
@@ -116,9 +121,9 @@ WORKLOADS = {"kv": kv}
 
 
 def kv_ops(*, keys: int = 6, **shares: int) -> Generator:
-    """Endless operations of ``KvClient`` on a sliding window of keys, for a workload of your own.
+    """Generate endless ``KvClient`` operations on a sliding window of keys, for a custom workload.
 
-    Each write and cas has a number that is unique in the test, and a cas expects the last known value
+    Each write and cas uses a number that is unique in the test. A cas expects the last known value
     of its key, so that it often succeeds.
 
     >>> from splitbrain.harness.generator import invocations, limit
@@ -127,18 +132,21 @@ def kv_ops(*, keys: int = 6, **shares: int) -> Generator:
     (True, {0, 1})
 
     Args:
-        keys: in use at once; each gets 100 to 200 operations.
+        keys: the number of keys in use at a time. Each gets 100 to 200 operations.
         shares: the relative frequencies of read, write, cas and delete.
 
     Raises:
-        RequestError: another operation is asked for, or none.
+        RequestError: an unknown operation was specified, or none at all.
     """
     functions = tuple(f for f, share in shares.items() for _ in range(share))
     unknown_functions = sorted(shares.keys() - {"read", "write", "cas", "delete"})
     if unknown_functions or not functions:
+        problem = "no operations were specified"
+        if unknown_functions:
+            problem = f"unknown operation {unknown_functions[0]}"
         raise RequestError(
-            f"kv_ops: {unknown_functions[0] if unknown_functions else 'nothing'} is asked for; "
-            "give shares of read, write, cas, delete, such as read=3, write=1"
+            f"kv_ops: {problem}. Specify the relative frequencies of read, write, cas and "
+            "delete, for example read=3, write=1"
         )
 
     def draw(stream: Stream, unique: int) -> tuple[str, Any]:

@@ -1,10 +1,11 @@
-"""``lock``: a lock never has two holders.
+"""The ``lock`` workload, which checks that a lock never has two holders.
 
-A process that holds a lock releases it by its next operation.
+A process that holds a lock releases it in its next operation. There are two implementations:
 
-``locks=transactions``  a lock is a key with its holder's token, or absent.  A lock whose holder has
-                        crashed stays held, so locks are retired after some operations
-``locks=service``       the system's own locks, which may last as long as a lease that the holder renews
+``locks=transactions``  A lock is a key that contains its holder's token or is absent. If the
+                        holder crashes, the lock stays held, so locks are retired regularly.
+``locks=service``       The system's native locks, which may be tied to a lease that the holder
+                        renews.
 """
 
 from __future__ import annotations
@@ -55,8 +56,8 @@ _FUNCTIONS: Final = ("acquire", "release")
 _ANSWERS: Final = frozenset({"lock-held", "not-held"})
 
 
-def give_back(generator: Generator) -> Generator:
-    """Processes that hold a lock release it; the others follow the generator."""
+def release_held_locks(generator: Generator) -> Generator:
+    """Make each process that holds a lock release it next. Other processes follow the generator."""
 
     def release(op: Op, held_locks: Mapping[int, tuple[int, int]], ctx: Context) -> Op:
         if op.process not in held_locks:
@@ -72,7 +73,7 @@ def give_back(generator: Generator) -> Generator:
 def _update_holders(
     held_locks: Mapping[int, tuple[int, int]], event: Op
 ) -> Mapping[int, tuple[int, int]]:
-    """The held locks, process -> (lock, token), after an event."""
+    """Return the (lock, token) that each process holds after an event."""
     if event.f == "acquire" and event.type == "ok":
         return {**held_locks, event.process: (event.key, event.value)}
     released = event.f == "release" and (
@@ -86,7 +87,7 @@ def _update_holders(
 
 
 class LockClient(SessionClient):
-    """Each operation is one call of a ``Locks`` session."""
+    """Maps each operation to one call on a ``Locks`` session."""
 
     async def _do(self, session: Locks, op: Op) -> Any:
         await getattr(session, op.f)(_lock_name(op))
@@ -94,7 +95,7 @@ class LockClient(SessionClient):
 
 
 class TransactionalLock(Lock):
-    """A lock that can also be read: its value is its holder's token, or None."""
+    """A lock that can also be read. A read returns the holder's token, or None."""
 
     name = "transactional-lock"
     family: str | None = None
@@ -102,18 +103,18 @@ class TransactionalLock(Lock):
     observing = ("read",)
 
     def apply(self, state: Any, f: str, value: Any) -> tuple[Any, Any] | None:
-        """The states are those of a lock."""
+        """Apply an operation, using the same states as a plain lock."""
         if f == "read":
             return state, state[0] if state else None
         return super().apply(state, f, value)
 
     def action(self, invoke: Op, completion: Op | None) -> Action | None:
-        """Refusals are ignored, because their transaction was rolled back."""
+        """Ignore rejected operations, because their transactions were rolled back."""
         action = SequentialObject.action(self, invoke, completion)
         return action if invoke.f == "read" else super().action(invoke, completion)
 
     def split(self, history: History) -> Mapping[Any, History]:
-        """Each key is a lock of its own."""
+        """Treat each key as a separate lock."""
         return history.filter(lambda op: op.f in self.functions).by_key()
 
 
@@ -126,9 +127,13 @@ def _draw(stream: Stream, keys: tuple[int, ...], unique: int) -> tuple[str, Any,
 
 
 def lock(spec: TestSpec) -> Workload:
-    """Txn: locks, made of transactions or the system's own, that never have two holders."""
+    """A lock must never have two holders (requires a lock service or transactions).
+
+    Clients acquire a random lock and release it in their next operation. The workload uses the
+    system's lock service if there is one, and otherwise builds locks from transactions.
+    """
     options, guarantee = LockOptions.of(spec), Guarantee.of(spec)
-    generator = give_back(sliding_txns(_draw, options))
+    generator = release_held_locks(sliding_txns(_draw, options))
     default_locks = "service" if spec.vocabulary == "lock" else "transactions"
     if (options.locks or default_locks) == "service":
         return Workload(

@@ -1,6 +1,7 @@
-"""``long-fork``: every key is written once; readers must agree on which write came first.
+"""The ``long-fork`` workload, in which all readers must agree on the order of writes.
 
-Keys form groups.  A write puts one key of a group; a read gets all of them, each time in another order.
+Keys form groups, and each key is written only once. A write sets one key of a group. A read gets
+all keys of the group, in an order that varies between reads.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from splitbrain.workloads.txn_keys import TxnWindow, final_by_key, sliding_txns
 class GroupOptions(Options, owner="workloads"):
     group_size: int = option(
         4,
-        "Number of keys in a group, in the long-fork and snapshot-reads workloads.",
+        "Number of keys per group in the long-fork and snapshot-reads workloads.",
         between=(2, MOST),
     )
 
@@ -36,7 +37,11 @@ OPTIONS = LongForkOptions.declarations()
 
 
 def long_fork(spec: TestSpec) -> Workload:
-    """Txn: no two readers see two writes in different orders."""
+    """No two readers may see two writes in opposite orders (requires transactions).
+
+    Each key is written once, and readers read whole groups of keys. A long fork occurs if one
+    reader sees write A without B, while another sees B without A.
+    """
     options, guarantee = LongForkOptions.of(spec), Guarantee.of(spec)
     guarantee.reject_lost_updates("long-fork")
     size = options.group_size
@@ -45,7 +50,7 @@ def long_fork(spec: TestSpec) -> Workload:
         return f"fork-{group:08d}-{member:04d}"
 
     async def write(txn: Txn, op: Op, locking: bool) -> Any:
-        # Each key is written once: an existing one is not changed.
+        # Each key is written only once, so leave an existing key unchanged.
         key = key_name(op.key, op.value)
         if await txn.get(key) is None:
             await txn.put(key, 1)

@@ -1,4 +1,4 @@
-"""Maelstrom's names for some of our workloads."""
+"""Aliases that make some workloads available under Maelstrom's names."""
 
 from __future__ import annotations
 
@@ -12,17 +12,26 @@ from splitbrain.workloads.txn_micros import append, wr
 
 
 def lin_kv(spec: TestSpec) -> Workload:
-    """Another name of cas-register, for nodes that speak Maelstrom's protocol."""
+    """Alias of cas-register for Maelstrom nodes: register operations must be linearizable.
+
+    It also counts the messages that nodes exchange over Maelstrom's protocol.
+    """
     return _renamed("lin-kv", cas_register(spec))
 
 
 def txn_list_append(spec: TestSpec) -> Workload:
-    """Txn: another name of append, for nodes that speak Maelstrom's protocol."""
+    """Alias of append for Maelstrom nodes: checks isolation with lists (requires transactions).
+
+    It also counts the messages that nodes exchange over Maelstrom's protocol.
+    """
     return _renamed("txn-list-append", append(spec))
 
 
 def txn_rw_register(spec: TestSpec) -> Workload:
-    """Txn: another name of wr, for nodes that speak Maelstrom's protocol."""
+    """Alias of wr for Maelstrom nodes: checks isolation with registers (requires transactions).
+
+    It also counts the messages that nodes exchange over Maelstrom's protocol.
+    """
     return _renamed("txn-rw-register", wr(spec))
 
 

@@ -1,12 +1,12 @@
-"""``mix``: all operations of transactions, in one run on the same keys.
+"""The ``mix`` workload, which runs all kinds of transactional operations on the same keys.
 
-A transaction is a list of micro-operations (:mod:`.txn_client`): reads with and without locks, writes,
-deletes, inserts, and scans, many of them at its end, where they must show its own writes.  Some values
-are long, because stores keep those separately.  ``read-at`` reads and scans an older version,
-which must not have changed since.
+A transaction is a list of micro-operations (:mod:`.txn_client`): plain and locking reads, writes,
+deletes, inserts and scans. Many transactions end with a scan, which must return their own writes.
+Some values are long, because stores keep long values separately. ``read-at`` reads and scans an
+older version, which must not have changed.
 
-Each value is written once, so that a wrong read shows where its value came from.  The checker replays
-all transactions by their timestamps, by which each read has one right result.
+Each value is written only once, so a wrong read shows where its value came from. The checker
+replays all transactions in timestamp order, which gives each read exactly one correct result.
 """
 
 from __future__ import annotations
@@ -32,7 +32,9 @@ from splitbrain.workloads.txn_micros import MicroOptions, final_reads
 
 class MixOptions(MicroOptions):
     value_bytes: int = option(
-        400, "Length of the long values in the mix workload, which are a third of all values."
+        400,
+        "Length in bytes of the long values in the mix workload, which make up a third of "
+        "all values.",
     )
 
 
@@ -41,28 +43,36 @@ OPTIONS = MixOptions.declarations()
 _READS: Final = ("r", "r", "r", "lock", "scan")
 _CHANGES: Final = ("w", "w", "w", "delete", "delete", "insert")
 _OLD_SHARE: Final = 0.15
-"""The share of operations that read an older version."""
+"""The fraction of operations that read an older version."""
 _LAST_SCAN_SHARE: Final = 0.3
-"""The share of transactions that end with a scan of all keys in use."""
+"""The fraction of transactions that end with a scan of all keys in use."""
 
 
 def mix(spec: TestSpec) -> Workload:
-    """Txn: reads, writes, deletes, scans, long values and old versions on the same keys."""
+    """All kinds of transactional operations on the same keys (requires transaction timestamps).
+
+    Transactions combine reads, locking reads, writes, deletes, inserts and scans, with long values
+    and reads of older versions. Every read must return the version that its timestamp requires.
+    """
     require_timestamps("mix", spec)
     options = MixOptions.of(spec)
 
     async def act(session: Transactions, op: Op, foot: Footprint) -> Any:
         version, micros = op.value if op.f == "read-at" else (0, op.value)
-        how = txn_options(options, op)
+        txn_opts = txn_options(options, op)
         if version:
-            how = TxnOptions(version=version, read_from=options.read_from)
+            txn_opts = TxnOptions(version=version, read_from=options.read_from)
 
         async def body(txn: Txn) -> Any:
             return await run_micros(
-                txn, micros, "mix-{:08d}".format, mode=how.mode, locking=options.locking_reads
+                txn,
+                micros,
+                "mix-{:08d}".format,
+                mode=txn_opts.mode,
+                locking=options.locking_reads,
             )
 
-        results = await session.transact(body, how, foot)
+        results = await session.transact(body, txn_opts, foot)
         return [version, results] if version else results
 
     return transactional(

@@ -1,7 +1,8 @@
-"""``monotonic``: counters grow with their commit timestamps, and timestamps with real time.
+"""The ``monotonic`` workload, which checks that counters and timestamps only increase.
 
-An ``inc`` reads a counter and writes the next number.  In between clients request plain timestamps: no
-two may be equal, and one that was requested after the reply to another must be greater.
+An ``inc`` reads a counter and writes the next number, and the results must increase with the commit
+timestamps. Clients also request plain timestamps. These must be unique, and must increase in
+real-time order.
 """
 
 from __future__ import annotations
@@ -34,7 +35,11 @@ OPTIONS = MonotonicOptions.declarations()
 
 
 def monotonic(spec: TestSpec) -> Workload:
-    """Txn: counters and timestamps that only grow."""
+    """Counters and timestamps must never go backward (requires transactions).
+
+    Clients increment and read counters. The results must increase in real-time order and in commit
+    order. If the system has timestamps, they must be unique and increase in real-time order.
+    """
     options, guarantee = MonotonicOptions.of(spec), Guarantee.of(spec)
 
     async def inc(txn: Txn, op: Op, locking: bool) -> Any:

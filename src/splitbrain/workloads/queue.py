@@ -1,8 +1,8 @@
-"""``queue``: elements are enqueued and dequeued; at the end all remaining ones are drained.
+"""The ``queue`` workload, which enqueues and dequeues elements and finally drains the queues.
 
-If the system has queues of its own, these are used, and it declares what they promise.  Else queues are
-made of transactions, first in, first out: a key for the head, one for the tail, and one for each
-element between them.
+If the system has native queues, they are used and checked against the guarantee that the system
+declares. Otherwise, FIFO queues are built from transactions, with one key each for the head, the
+tail and every element.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ class QueueOptions(TxnWorkloadOptions, TxnWindow):
 OPTIONS = QueueOptions.declarations()
 
 _SYSTEM_QUEUE_LIFE = 1000
-"""A system's own queues are used for longer, because declaring one costs more than using it."""
+"""Native queues are retired less often, because declaring one costs more than using it."""
 
 
 _FUNCTIONS = ("enqueue", "dequeue", "drain")
@@ -54,10 +54,10 @@ _PREPARED_MAX = 16
 
 
 class QueueClient(SessionClient):
-    """Each operation is one call of a ``Queues`` session.
+    """Maps each operation to one call on a ``Queues`` session.
 
     Args:
-        queues: how many queues are in use when the test begins.
+        queues: the number of queues in use when the test begins.
     """
 
     def __init__(
@@ -71,16 +71,18 @@ class QueueClient(SessionClient):
         self._queues = queues
 
     async def setup(self) -> None:
-        """Declare the first queues, as they would exist in production.
+        """Declare the first queues in advance, as they would already exist in production.
 
-        Servers may not sync the metadata of a new queue at once, so a loss of power may remove it.
+        A server might not sync a new queue's metadata immediately, so a power loss could delete the
+        queue.
         """
         for number in range(min(self._queues, _PREPARED_MAX)):
-            with contextlib.suppress(Exception):  # the test's first operation will report it
+            # The first operation of the test reports any problem
+            with contextlib.suppress(Exception):
                 await self._session.dequeue(f"queue-{number}")
 
     async def invoke(self, op: Op) -> Op:
-        """Do the operation; ``ext`` has elements that were delivered and not acknowledged."""
+        """Run the operation. ``ext`` lists any elements that were delivered but not acknowledged."""
         try:
             return await super().invoke(op)
         except Taken as error:
@@ -96,11 +98,13 @@ class QueueClient(SessionClient):
             return await session.dequeue(queue)
         if op.f == "drain":
             return await session.drain(queue)
-        raise HarnessError(f"a queue has no operation {op.f!r}")
+        raise HarnessError(
+            f"unknown queue operation {op.f!r}: expected enqueue, dequeue or drain"
+        )
 
 
 class _Queue:
-    """One queue inside one transaction."""
+    """A queue as seen from inside one transaction."""
 
     def __init__(self, txn: Txn, key: int, *, locking: bool) -> None:
         self._txn = txn
@@ -141,10 +145,10 @@ class _Queue:
 
 
 class UndrainedQueue(FifoQueue):
-    """A queue until its first drain, which may take several steps: ``QueueChecker`` judges drains."""
+    """Models a queue up to its first drain. Drains are not atomic, so ``QueueChecker`` checks them."""
 
     def split(self, history: History) -> Mapping[Any, History]:
-        """Each key is a queue of its own."""
+        """Treat each key as a separate queue."""
         queues = {}
         for key, operations in history.filter(lambda op: op.f in _FUNCTIONS).by_key().items():
             drains = (index for index, op in enumerate(operations) if op.f == "drain")
@@ -153,16 +157,16 @@ class UndrainedQueue(FifoQueue):
 
 
 class TransactionalQueue(UndrainedQueue):
-    """A queue that need not have been empty if a dequeue was refused.
+    """A queue model in which a failed dequeue does not prove that the queue was empty.
 
-    The transaction of that dequeue was rolled back, and without its locks it may have read a mixture of
-    states.
+    The transaction of that dequeue was rolled back, so it may have read a mixture of states after
+    losing its locks.
     """
 
     def action(self, invoke: Op, completion: Op | None) -> Action | None:
-        """Refusals are ignored."""
-        is_refused = completion is not None and completion.type == "fail"
-        return None if is_refused else super().action(invoke, completion)
+        """Ignore failed operations."""
+        has_failed = completion is not None and completion.type == "fail"
+        return None if has_failed else super().action(invoke, completion)
 
 
 def _draw(stream: Stream, keys: tuple[int, ...], unique: int) -> tuple[str, Any, Any, int]:
@@ -172,7 +176,12 @@ def _draw(stream: Stream, keys: tuple[int, ...], unique: int) -> tuple[str, Any,
 
 
 def queue(spec: TestSpec) -> Workload:
-    """Queues: the system's own, or made of transactions, first in, first out."""
+    """Queues must not lose, duplicate or reorder elements (requires queues or transactions).
+
+    Clients enqueue unique elements and dequeue them, and all queues are drained at the end. Native
+    queues are checked against the guarantee that the system declares, which may allow duplicates or
+    reordering. Otherwise, FIFO queues are built from transactions.
+    """
     if spec.vocabulary == "queue":
         checkers: dict[str, Checker] = {"queue": checker_of_promise(spec.level or "fifo")}
         if spec.level == "linearizable":

@@ -1,18 +1,18 @@
-"""``register``: reads and writes of single keys; every write of a test has a distinct value.
+"""The ``register`` workload: reads and writes on single keys, with a unique value per write.
 
-Distinct values make the check linear in the number of operations (zones), so a stale read or a lost
-write is found at once, however many operations crashed.
+Unique values allow a linear-time check (zones), which finds stale reads and lost writes quickly
+however many operations have an unknown outcome.
 
-What must hold is an option, for systems that do not promise linearizability:
+An option selects the guarantee to check, for systems that are not linearizable:
 
-``promise=linearizable``       each operation takes effect at one moment (the default)
-``promise=bounded-staleness``  a read may return a value that was overwritten, but no longer than
-                               ``staleness-bound`` seconds ago
-``promise=eventual``           reads may return values of any age
+``promise=linearizable``       Each operation takes effect atomically (the default).
+``promise=bounded-staleness``  A read may return a value that was overwritten at most
+                               ``staleness-bound`` seconds earlier.
+``promise=eventual``           A read may return a value of any age.
 
-Under the latter two all nodes must also agree ``converge-seconds`` after the last write and the last
-heal: at the end every worker, each bound to a node, reads every key.  Acknowledged writes must not
-be lost under any promise.
+With the last two, all nodes must also agree within ``converge-seconds`` of the last write and the
+last heal. To check this, every worker reads every key from its node at the end. Acknowledged writes
+must never be lost, whichever guarantee is selected.
 """
 
 from __future__ import annotations
@@ -53,7 +53,12 @@ OPTIONS = RegisterOptions.declarations()
 
 
 def register(spec: TestSpec) -> Workload:
-    """Reads and writes of distinct values on a sliding window of keys."""
+    """Reads and writes on single keys must be linearizable, or meet a weaker guarantee.
+
+    Every write has a unique value, which makes the check fast. Use the ``promise`` option to check
+    bounded staleness or eventual consistency instead of linearizability. Acknowledged writes must
+    never be lost.
+    """
     options = RegisterOptions.of(spec)
     reads = options.read_share
 

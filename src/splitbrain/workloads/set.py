@@ -1,10 +1,10 @@
-"""``set``: elements are added, never removed; at the end every worker reads every set.
+"""The ``set`` workload, which adds elements to sets and finally has every worker read every set.
 
-A set is a list in one raw key.  An add reads it, and replaces it by the list with one more element, so
-an acknowledged add that a later leader lacks is a lost element.  All elements of a test are distinct
-integers.  Several sets are in use at once, and each is retired after some operations, so that lists and
-reads stay short.  With ``--option keys=1`` and large values of ``ops-per-key-min`` and ``-max`` there
-is one long list.
+A set is stored as a list in one raw key. An add reads the list and replaces it with one that has
+the new element, so an acknowledged add that is missing on a later leader shows up as a lost
+element. All elements are unique integers. Several sets are in use at a time, and each is retired
+after some operations to keep the lists short. For a single long list, use ``--option keys=1`` with
+large values of ``ops-per-key-min`` and ``ops-per-key-max``.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ class SetReads(ReadShare):
     read_share = 0.4
     linearizable: bool = option(
         True,
-        "Require each read of a set to return all elements that were added before it began.",
+        "Require each read of a set to include all elements that were added before it began.",
     )
 
 
@@ -41,19 +41,19 @@ OPTIONS = SetOptions.declarations()
 
 
 class SetClient(SessionClient):
-    """``add`` and ``read`` of sets that are lists in raw keys."""
+    """Implements ``add`` and ``read`` for sets that are stored as lists in raw keys."""
 
     def __init__(self, open_kv: OpenKv, tries: int, session: Kv | None = None) -> None:
         super().__init__(open_kv, session)
         self._tries = tries
 
     async def _do(self, session: Kv, op: Op) -> Any:
-        """An absent list is an empty set."""
+        """Run the operation, treating an absent key as an empty set."""
         key = f"set-{op.key}"
         if op.f == "read":
             return of_kind(await session.get(key), list, key) or []
         if op.f != "add":
-            raise HarnessError(f"a set has no operation {op.f!r}")
+            raise HarnessError(f"unknown set operation {op.f!r}: expected add or read")
         await change(
             session, key, lambda old: [*(old or []), op.value], kind=list, tries=self._tries
         )
@@ -61,7 +61,11 @@ class SetClient(SessionClient):
 
 
 def set_workload(spec: TestSpec) -> Workload:
-    """Elements are added and must not get lost; at the end every worker reads all sets."""
+    """Elements added to a set must never be lost, duplicated or fabricated.
+
+    Clients add unique integers with compare-and-swap, and read whole sets. At the end, every worker
+    reads every set. Stale reads are also anomalies, unless ``linearizable`` is false.
+    """
     options = SetOptions.of(spec)
     reads, tries = options.read_share, options.tries
 

@@ -1,16 +1,16 @@
-"""``snapshot-reads`` and ``versioned``: reads of several keys in one snapshot, and of old versions.
+"""The ``snapshot-reads`` and ``versioned`` workloads, which read snapshots and old versions.
 
-``snapshot-reads`` writes all keys of a group together, with one value, and reads them twice in one
-transaction, by gets and by a scan: all values must be equal.
+``snapshot-reads`` writes the same value to all keys of a group in one transaction. Readers read the
+group twice in one transaction, with gets and with a scan, and all values must be equal.
 
-``versioned`` writes single keys, and reads them at the timestamps of earlier transactions: the value of
-a key at a timestamp never changes.  If such an old version was collected, the read must be refused
-(``collected``, an answer), and never be silently wrong.
+``versioned`` writes single keys, and reads them at the timestamps of earlier transactions. The
+value of a key at a given timestamp must never change. If an old version has been garbage-collected,
+the read must be rejected with the expected error ``collected`` rather than return a wrong value.
 
-With ``read-from=stale`` both are served by any replica that is ready, from its own state:
-``snapshot-reads`` at the newest version for which the closest replica is complete, ``versioned`` at its
-older versions.  The age of what they read is measured, and ``staleness-bound`` limits it for
-``snapshot-reads``; the test itself chooses the versions of ``versioned``, so they have no bound.
+With ``read-from=stale``, any replica that is ready serves the reads from its local state.
+``snapshot-reads`` then reads the newest version that is complete on the closest replica, and
+``staleness-bound`` limits its age. The age is also measured for ``versioned``, but not limited,
+because that workload chooses the versions itself.
 """
 
 from __future__ import annotations
@@ -50,8 +50,8 @@ class SnapshotOptions(TxnWorkloadOptions, TxnWindow, StalenessOptions, ReadShare
     key_life = 100
     stay_s: float = option(
         0.0,
-        "Seconds for which all reads of the versioned workload use the same old version "
-        "(0: each read chooses its own).",
+        "Seconds for which all reads in the versioned workload use the same old version (0: "
+        "each read chooses a version independently).",
     )
 
 
@@ -59,11 +59,15 @@ OPTIONS = SnapshotOptions.declarations()
 
 _NEVER_RETIRED: Final = 1_000_000
 _TIMESTAMPS_MAX: Final = 1000
-"""How many timestamps of ended transactions are kept for later reads."""
+"""The number of timestamps of finished transactions that are kept for later reads."""
 
 
 def snapshot_reads(spec: TestSpec) -> Workload:
-    """Txn: keys that are written together must be read together, twice in one snapshot."""
+    """Keys written together must be read as one consistent snapshot (requires transactions).
+
+    Writers set all keys of a group to the same value. Readers read the group twice in one
+    transaction, with gets and with a scan, and all values must be equal.
+    """
     options, guarantee = _options(spec), Guarantee.of(spec)
     size, reads = options.group_size, options.read_share
 
@@ -81,13 +85,15 @@ def snapshot_reads(spec: TestSpec) -> Workload:
             return [values, [scanned.get(name) for name in names]]
 
         if op.f not in ("write", "read"):
-            raise HarnessError(f"snapshot-reads has no operation {op.f!r}")
+            raise HarnessError(
+                f"unknown snapshot-reads operation {op.f!r}: expected write or read"
+            )
         body = write if op.f == "write" else read_twice
-        how = txn_options(options, op)
+        txn_opts = txn_options(options, op)
         if op.f == "read" and options.read_from == "stale":
             version = await session.safe_timestamp(names)
-            how = TxnOptions(version=version, read_from="stale")
-        return await session.transact(body, how, foot)
+            txn_opts = TxnOptions(version=version, read_from="stale")
+        return await session.transact(body, txn_opts, foot)
 
     def draw(stream: Stream, keys: tuple[int, ...], unique: int) -> tuple[str, Any, Any, int]:
         if stream.random() < reads:
@@ -123,10 +129,10 @@ def snapshot_reads(spec: TestSpec) -> Workload:
 
 
 def _options(spec: TestSpec) -> SnapshotOptions:
-    """The test's options, with defaults.
+    """Return the test's options, with defaults that suit the read mode.
 
-    A lock that was left on a retired key holds the safe timestamp back until it is collected.  So with
-    stale reads keys are not retired.
+    Keys are not retired when stale reads are used, because a lock left on a retired key holds back
+    the safe timestamp until it is garbage-collected.
     """
     options = SnapshotOptions.of(spec)
     if options.read_from == "stale":
@@ -140,7 +146,7 @@ def _age_checkers(options: SnapshotOptions, *, bound_s: float | None) -> dict[st
 
 
 class _Timestamps(msgspec.Struct, frozen=True):
-    """Timestamps of ended transactions; the version that is read now, and since when."""
+    """The timestamps of finished transactions, the version being read, and when it was chosen."""
 
     start_timestamps: tuple[int, ...] = ()
     version: int = 0
@@ -150,12 +156,12 @@ class _Timestamps(msgspec.Struct, frozen=True):
 def at_older_versions(
     generator: Generator, stay_s: float = 0.0, *, fallback: str = "read"
 ) -> Generator:
-    """Gives each ``read-at`` the timestamp of an ended transaction.
+    """Assign the timestamp of a finished transaction to each ``read-at``.
 
     Args:
-        stay_s: how long all reads use one timestamp, the newest one at the first of them; 0: each
-            chooses its own.
-        fallback: the function that replaces ``read-at`` until a transaction has ended.
+        stay_s: how long all reads share one timestamp, which is the newest one at the start of that
+            period. If 0, each read chooses a random timestamp.
+        fallback: the function that replaces ``read-at`` until the first transaction has finished.
     """
     stay_ns = round(stay_s * 1e9)
 
@@ -189,7 +195,12 @@ def at_older_versions(
 
 
 def versioned(spec: TestSpec) -> Workload:
-    """Txn: reads at older timestamps must return the version of that time."""
+    """Reads at an old timestamp must return that version (requires transaction timestamps).
+
+    Clients write single keys, and read them at the timestamps of earlier transactions. The value of
+    a key at a given timestamp must never change. A read of a garbage-collected version must be
+    rejected.
+    """
     require_timestamps("versioned", spec)
     options = _options(spec)
 
@@ -205,10 +216,12 @@ def versioned(spec: TestSpec) -> Workload:
 
         if op.f == "read-at":
             version = int(op.value[0])
-            how = TxnOptions(version=version, read_from=options.read_from)
-            return [version, await session.transact(get, how, foot)]
+            txn_opts = TxnOptions(version=version, read_from=options.read_from)
+            return [version, await session.transact(get, txn_opts, foot)]
         if op.f not in ("write", "read"):
-            raise HarnessError(f"versioned has no operation {op.f!r}")
+            raise HarnessError(
+                f"unknown versioned operation {op.f!r}: expected write, read or read-at"
+            )
         body = write if op.f == "write" else get
         return await session.transact(body, txn_options(options, op), foot)
 

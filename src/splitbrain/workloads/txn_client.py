@@ -1,19 +1,20 @@
-"""The adapter from a workload's operations to the vocabulary ``txn``.
+"""The adapter between a workload's operations and the ``txn`` vocabulary.
 
-A workload provides one function that does an operation in a session.  This client puts what became
-known of the transaction (its footprint) into the completion's ``ext``, even if it failed, or its
-outcome is unknown: checkers need that to find the write that a later read saw.
+A workload provides one function that runs an operation in a session. This client stores what is
+known about the transaction (its footprint) in the completion's ``ext``, even if the transaction
+failed or its outcome is unknown. Checkers need the footprint to find the write that a later read
+saw.
 
-Micro-operations, the lists of ``txn`` operations, with the workload's keys:
+The value of a ``txn`` operation is a list of these micro-operations on the workload's keys:
 
     ["r", k, null]            read; the result replaces null
     ["lock", k, null]         read and lock (a plain read in an optimistic transaction)
     ["w", k, v]               write
-    ["append", k, v]          read a list and write it with one more element
+    ["append", k, v]          read a list and write it back with one more element
     ["insert", k, v]          write a key that must be absent
-    ["delete", k, null]       remove
-    ["scan", [k, k2], null]   read all keys from k to before k2: [[k, v], ...]
-    ["compare", k, v]         continue only if the value is v, else ``compare-failed``
+    ["delete", k, null]       delete
+    ["scan", [k, k2], null]   read all keys in [k, k2), as [[k, v], ...]
+    ["compare", k, v]         fail with ``compare-failed`` unless the value is v
 """
 
 from __future__ import annotations
@@ -55,41 +56,41 @@ from splitbrain.workloads.txn_keys import FINAL
 
 
 class TxnWorkloadOptions(ConsistencyOptions, owner="workloads"):
-    """Options of every transactional workload."""
+    """Options shared by all transactional workloads."""
 
     commit_path: Literal[
         "", "2pc", "by-region", "parallel", "async", "1pc", "group", "mixed"
     ] = option(
         "",
-        "Protocol by which transactions commit. With mixed, they alternate between protocols. "
-        "By default the system chooses.",
+        "Commit protocol for transactions; mixed rotates through several protocols. By "
+        "default, the system chooses.",
     )
 
 
 OPTIONS = TxnWorkloadOptions.declarations()
 
 WITHOUT_LOCKS: Final = "prefix"
-"""Reads use a current snapshot, but concurrent updates may be lost."""
+"""The level of pessimistic transactions without locking reads, which can lose updates."""
 
 ANSWERS: Final = frozenset(
     {"write-conflict", "deadlock", "lock-timeout", "already-exists", "aborted"}
 )
-"""Errors by which a system may reject any transaction."""
+"""Error codes with which a system may legitimately reject any transaction."""
 
 _MIXED_PATHS: Final = ("async", "2pc", "1pc", "parallel", "by-region")
 
 Act = Callable[[Transactions, Op, Footprint], Awaitable[Any]]
-"""Does one operation, and returns the value of its completion."""
+"""Runs one operation, and returns the value for its completion."""
 
 Step = Callable[[Txn, Op, bool], Awaitable[Any]]
-"""Does one operation inside a transaction; the last argument: lock the keys that it reads."""
+"""Runs one operation inside a transaction. The last argument selects locking reads."""
 
 Naming = Callable[[Any], str]
-"""From the workload's key to the system's."""
+"""Maps a workload's key to the system's key."""
 
 
 class TxnClient(SessionClient):
-    """Does operations by ``act``."""
+    """A client that runs each operation by calling ``act``."""
 
     def __init__(
         self, opener: OpenTransactions, act: Act, session: Transactions | None = None
@@ -104,10 +105,10 @@ class TxnClient(SessionClient):
         return client
 
     async def invoke(self, op: Op) -> Op:
-        """Do the operation; its completion has what became known of its transaction."""
+        """Run the operation, and attach the transaction's footprint to its completion."""
         session, foot = self._session, Footprint()
         if session is None:
-            raise HarnessError("this client was not opened")
+            raise HarnessError("invoke was called on a client that has not been opened")
         value: Any
         try:
             if op.f == "dump":
@@ -120,11 +121,13 @@ class TxnClient(SessionClient):
             raise
         except Undecodable as garbage:
             return _completion(op, "fail", str(garbage), {**_ext(foot), **garbage.ext})
-        except Definite as refusal:
-            has_observation = refusal.observed is not None and refusal.observed is not UNTOLD
-            observed = {"observed": refusal.observed} if has_observation else {}
-            ext = {**_ext(foot), **observed, **mistake_ext(refusal)}
-            return _completion(op, "fail", str(refusal), ext)
+        except Definite as rejection:
+            has_observation = (
+                rejection.observed is not None and rejection.observed is not UNTOLD
+            )
+            observed = {"observed": rejection.observed} if has_observation else {}
+            ext = {**_ext(foot), **observed, **mistake_ext(rejection)}
+            return _completion(op, "fail", str(rejection), ext)
         except Undetermined as error:
             return _completion(op, "info", str(error), {**_ext(foot), **mistake_ext(error)})
         except Exception as error:  # noqa: BLE001 - after any other error the outcome is unknown
@@ -133,14 +136,14 @@ class TxnClient(SessionClient):
         return msgspec.structs.replace(op, type="ok", value=value, ext=_ext(foot) or None)
 
     async def _dump(self, session: Transactions, node: str | None) -> Mapping[str, Any]:
-        """The content of a node; if it is not the client's own, by a session with that node."""
+        """Dump a node, using a temporary session if it is not this client's node."""
         if node in (None, self._node):
             return await _dump_of(session)
         try:
             node_session: Transactions = await self._opener(node)
         except HarnessError:
             raise
-        except Exception as error:  # whatever failed, that node cannot be read
+        except Exception as error:  # any failure means that the node cannot be dumped
             raise Definite("no-dump", f"{node}: {error}") from error
         try:
             return await _dump_of(node_session)
@@ -164,17 +167,18 @@ def _completion(op: Op, kind: Any, error: str, ext: Mapping[str, Any]) -> Op:
 
 
 def txn_options(options: TxnWorkloadOptions, op: Op) -> TxnOptions:
-    """How to run an operation's transaction; with mode ``both`` half of them are pessimistic.
+    """Return the options for an operation's transaction.
 
-    Stale reads need a version: a transaction without one reads from leaders.  Final reads have to see
-    every acknowledged write.  Read committed does not promise that, so they read a snapshot; nor do
-    replicas that answer from their own state, so they read from the leader.
+    With mode ``both``, half of the transactions are pessimistic. Stale reads require a version, so
+    a transaction without one reads from leaders. Final reads must see every acknowledged write,
+    which neither read committed nor eventually consistent replicas guarantee. They therefore read a
+    snapshot from the leader.
     """
     mode = options.txn_mode
     if mode == "both":
-        # Not the parity of the index: under a steady load all invocations have the same one.
+        # The parity of the index would not work, because it is constant under a steady load.
         mode = "pessimistic" if op.index.bit_count() % 2 else "optimistic"
-    isolation: Any = options.isolation  # a system with other levels follows its own setting
+    isolation: Any = options.isolation  # a system with other levels uses its own setting
     if op.ext == FINAL and isolation == "read-committed":
         isolation = "snapshot"
     path: str = options.commit_path
@@ -190,15 +194,17 @@ def txn_options(options: TxnWorkloadOptions, op: Op) -> TxnOptions:
 
 
 def steps(options: TxnWorkloadOptions, **steps_by_function: Step) -> Act:
-    """Does each operation in one transaction, by the step for its function."""
+    """Return an ``Act`` that runs each operation in one transaction, using its function's step."""
 
     async def act(session: Transactions, op: Op, foot: Footprint) -> Any:
         if op.f not in steps_by_function:
-            raise HarnessError(f"this workload has no operation {op.f!r}")
-        how = txn_options(options, op)
-        locking = how.mode == "pessimistic" and options.locking_reads
+            raise HarnessError(
+                f"unknown operation {op.f!r}: expected one of {', '.join(steps_by_function)}"
+            )
+        txn_opts = txn_options(options, op)
+        locking = txn_opts.mode == "pessimistic" and options.locking_reads
         return await session.transact(
-            lambda txn: steps_by_function[op.f](txn, op, locking), how, foot
+            lambda txn: steps_by_function[op.f](txn, op, locking), txn_opts, foot
         )
 
     return act
@@ -216,7 +222,7 @@ def transactional(
     answers: Iterable[str] = (),
     stale: bool = False,
 ) -> Workload:
-    """A workload on transactions, also judged by their timestamps and records if there are any."""
+    """Create a transactional workload, adding the timestamp and invariant checkers if supported."""
     if spec.timestamps:
         checkers = {
             **checkers,
@@ -237,7 +243,7 @@ def transactional(
 
 
 class Guarantee(msgspec.Struct, frozen=True):
-    """The isolation level that a test is checked against, and whether transactions have timestamps."""
+    """The isolation level to check, and whether transactions report timestamps."""
 
     level: str
     timestamps: bool
@@ -255,28 +261,30 @@ class Guarantee(msgspec.Struct, frozen=True):
 
     @property
     def needs_durability_check(self) -> bool:
-        """False if the check by timestamps already finds every lost write, and explains it better."""
+        """False if the timestamp replay already finds every lost write, which it explains better."""
         return not (self.timestamps and self.implies("strong-snapshot-isolation"))
 
     @property
     def orders_writes(self) -> bool:
-        """Whether a write must replace every value that was acknowledged before it began."""
+        """Whether a write must overwrite every value that was acknowledged before it began."""
         return self.implies("strong-read-uncommitted") or not self.allows_lost_updates
 
     def reject_lost_updates(self, workload: str) -> None:
-        """Raise RequestError if the level allows lost updates, which the workload would report."""
+        """Raise RequestError if the level allows lost updates, which the workload cannot tolerate."""
         if self.allows_lost_updates:
             raise RequestError(
-                f"{workload}: {self.level} allows lost updates; choose "
-                "isolation=serializable, or a level and locks that rule them out"
+                f"the {workload} workload cannot run at {self.level}, because that level "
+                "allows lost updates. Use isolation=serializable, or another level or "
+                "locking mode that prevents them"
             )
 
 
 def _promised_level(options: TxnWorkloadOptions) -> str:
-    """The isolation level that follows from the options, for a system that declares none.
+    """Derive the isolation level from the options, for a system that does not declare one.
 
-    Pessimistic transactions that lock what they read are ordered by their locks.  Without those locks
-    updates may be lost, but the reads of a serializable one must still be valid when it commits.
+    Pessimistic transactions that lock what they read are serialized by their locks. Without those
+    locks, updates can be lost, unless the transaction is serializable and therefore validates its
+    reads at commit.
     """
     if options.isolation == "serializable":
         return "strong-serializable"
@@ -289,18 +297,19 @@ def _promised_level(options: TxnWorkloadOptions) -> str:
 
 
 def require_timestamps(name: str, spec: TestSpec) -> None:
-    """Reject (Unsupported) a system without timestamps, for a workload that is checked by them."""
+    """Raise Unsupported if the system does not report the timestamps that a workload needs."""
     if not spec.timestamps:
         raise Unsupported(
-            f"{name} needs the timestamps of transactions, which {spec.system} does not report"
+            f"the {name} workload requires transaction timestamps, which {spec.system} does "
+            "not report"
         )
 
 
 async def read(txn: Txn, key: str, *, locking: bool, kind: type | None = None) -> Any:
-    """The key's value; with ``locking`` the key is locked, which makes the transaction serializable.
+    """Read a key. If ``locking`` is true, also lock it, which makes the transaction serializable.
 
     Raises:
-        Undecodable: it is not of the kind of this workload's values.
+        Undecodable: the value is not of the type that the workload writes.
     """
     value = await (txn.get_for_update(key) if locking else txn.get(key))
     return value if kind is None else of_kind(value, kind, key)
@@ -309,9 +318,10 @@ async def read(txn: Txn, key: str, *, locking: bool, kind: type | None = None) -
 async def run_micros(
     txn: Txn, micros: Sequence[Sequence[Any]], naming: Naming, *, mode: str, locking: bool
 ) -> list[list[Any]]:
-    """Do micro-operations in order; return the same list with the results of reads.
+    """Run micro-operations in order, and return them with the results of reads filled in.
 
-    ``mode`` is that of the transaction.  With ``locking``, the reads of a pessimistic one lock.
+    ``mode`` is the transaction's mode. If ``locking`` is true, the reads of a pessimistic
+    transaction take locks.
     """
     pessimistic = mode == "pessimistic"
     results: list[list[Any]] = []
@@ -344,6 +354,6 @@ async def _change(txn: Txn, kind: str, key: str, value: Any, *, locking: bool) -
     elif kind == "compare":
         current = await read(txn, key, locking=locking)
         if current != value:
-            raise Definite("compare-failed", f"saw {current}", observed=current)
+            raise Definite("compare-failed", f"found {current}", observed=current)
     else:
-        raise HarnessError(f"a transaction has no micro-operation {kind!r}")
+        raise HarnessError(f"unknown micro-operation {kind!r}")

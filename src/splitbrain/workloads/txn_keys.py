@@ -1,11 +1,11 @@
-"""Transactions over a window of keys that slides: lists stay short, and keys are contended.
+"""Transactions over a sliding window of keys, which keeps lists short and keys contended.
 
-As :mod:`.keys`, but an operation touches several keys at once.  At the end come final reads of every
-key that was ever used, a few in each transaction, and then a dump of each node.
+This is like :mod:`.keys`, except that one operation accesses several keys. At the end, every key
+that was used is read, a few per transaction, and then each node is dumped.
 
-Final reads are marked by their ``ext``: :func:`.txn_client.txn_options` never runs them at read
-committed.  Such reads ignore locks.  But an acknowledged async commit may still consist of locks only,
-and if its client has crashed, only a read that resolves locks completes it.
+Final reads are marked in their ``ext``, so that :func:`.txn_client.txn_options` never runs them at
+read committed, which ignores locks. An acknowledged async commit may still consist only of locks,
+and if its client has crashed, only a read that resolves locks can complete it.
 """
 
 from __future__ import annotations
@@ -35,16 +35,16 @@ class TxnWindow(Window):
 
 
 DrawTxn = Callable[[Stream, tuple[int, ...], int], tuple[str, Any, Any, int]]
-"""Draws (f, key, value, next unique integer) of an operation over the keys in use."""
+"""Draws (f, key, value, next unique integer) for an operation on the keys in use."""
 
 
 class SlidingTxns(msgspec.Struct, frozen=True, kw_only=True):
-    """Endless random transactions over the window, whose oldest key is retired periodically.
+    """Generates endless random transactions on the window, and periodically retires its oldest key.
 
     Attributes:
-        width: keys in use at once.
+        width: the number of keys in use at a time.
         life: the number of operations after which the oldest key is retired.
-        skew: the option ``key-skew``.
+        skew: the value of the ``key-skew`` option.
     """
 
     draw: DrawTxn
@@ -56,7 +56,7 @@ class SlidingTxns(msgspec.Struct, frozen=True, kw_only=True):
     unique: int = 1
 
     def op(self, test: Mapping[str, Any], ctx: Context) -> Offer:
-        """A transaction for a random free process, now."""
+        """Offer a transaction for a random free process, to start immediately."""
         process = ctx.some_free_process()
         if process is None:
             return PENDING
@@ -87,20 +87,21 @@ def sliding_txns(draw: DrawTxn, options: TxnWindow) -> SlidingTxns:
 
 
 class FinalTxns(msgspec.Struct, frozen=True, kw_only=True):
-    """Reads of all keys that were used, then a dump of each node; failed ones are retried.
+    """Reads all keys that were used and then dumps each node, retrying failed operations.
 
     Attributes:
-        read: the operation (f, key, value) that reads some keys.
-        keys_of: the keys of an event, as integers.
-        nodes: how many nodes to dump: worker w is bound to node w, and if there are fewer workers, they
-            also dump the other nodes.
-        chunk: the number of keys of one read.
-        has_begun: whether its own reads have begun.
-        pending_reads: the keys of reads that are still to be made.
-        readers: processes with a read in flight.
-        pending_dumps: numbers of the nodes that are still to be dumped.
-        dumped_nodes: process -> the node that it is dumping.
-        retries: how many retries are left, so that the test also ends if the system is dead.
+        read: returns the (f, key, value) of an operation that reads the given keys.
+        keys_of: returns the integer keys that an event accesses.
+        nodes: the number of nodes to dump. Worker w is bound to node w. If there are fewer workers
+            than nodes, they also dump the remaining nodes.
+        chunk: the number of keys per read.
+        has_begun: whether the final reads have begun.
+        pending_reads: the keys of each read that has yet to be made.
+        readers: the processes with a read in flight.
+        pending_dumps: the numbers of the nodes that have yet to be dumped.
+        dumped_nodes: the node that each process is dumping.
+        retries: the number of retries left, which ensures that the test ends even if the system is
+            down.
     """
 
     read: Callable[[tuple[int, ...]], tuple[str, Any, Any]]
@@ -116,7 +117,7 @@ class FinalTxns(msgspec.Struct, frozen=True, kw_only=True):
     retries: int = 100
 
     def op(self, test: Mapping[str, Any], ctx: Context) -> Offer:
-        """The next read; once all have ended, the next dump."""
+        """Offer the next read or, once all reads have completed, the next dump."""
         if not self.has_begun:
             return self._start(test, ctx).op(test, ctx)
         if self.pending_reads:
@@ -160,7 +161,7 @@ class FinalTxns(msgspec.Struct, frozen=True, kw_only=True):
         chunks = [
             tuple(keys[start : start + self.chunk]) for start in range(0, len(keys), self.chunk)
         ]
-        # A worker can dump other nodes than its own only if their names are known.
+        # A worker can dump nodes other than its own only if their names are known.
         workers = sum(thread >= 0 for thread in ctx.threads)
         count = min(self.nodes, max(workers, len(test.get("nodes", ()))))
         return replace(
@@ -168,7 +169,7 @@ class FinalTxns(msgspec.Struct, frozen=True, kw_only=True):
         )
 
     def update(self, test: Mapping[str, Any], ctx: Context, event: Op) -> Generator:
-        """Learns the keys before its turn; then keeps track of what has ended and what failed."""
+        """Collect keys until the final reads begin, and then track completions and failures."""
         if not self.has_begun:
             new_keys = frozenset(self.keys_of(event)) - self.used
             return replace(self, used=self.used | new_keys) if new_keys else self
@@ -189,7 +190,7 @@ class FinalTxns(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def final_by_key(f: str, nodes: int, value: Any = None) -> FinalTxns:
-    """A final operation ``f`` on each key that was used, then the dumps."""
+    """Run a final operation ``f`` on each key that was used, and then dump the nodes."""
     return FinalTxns(
         read=lambda keys: (f, keys[0], value),
         keys_of=lambda op: (op.key,) if isinstance(op.key, int) else (),

@@ -1,14 +1,14 @@
-"""``append``, ``wr``, ``mini`` and ``txn-kv``: random transactions.
+"""The ``append``, ``wr``, ``mini`` and ``txn-kv`` workloads, which run random transactions.
 
-    append   reads of lists, and appends of elements that are unique in the test
-    wr       reads and writes of registers, values unique
-    mini     the same, short, and each key is read before it is written: then the reads determine the
-             order of all writes, and are checked quickly, however long the test was
-    txn-kv   also scans, inserts, deletes and compares, values not unique
+    append   reads of lists, and appends of unique elements
+    wr       reads of registers, and writes of unique values
+    mini     like wr, but short, and each key is read before it is written; the reads then
+             determine the order of all writes, so even long tests are checked quickly
+    txn-kv   adds scans, inserts, deletes and compares, and values are not unique
 
-A transaction reads some keys and changes some, often the same ones, so that concurrent ones conflict.
-The replay by timestamps needs no unique values; they make its anomalies readable, and other checkers
-need them.
+A transaction reads some keys and changes some, often the same ones, so that concurrent transactions
+conflict. The timestamp replay does not need unique values, but they make its anomalies easier to
+read, and the other checkers require them.
 """
 
 from __future__ import annotations
@@ -63,23 +63,41 @@ _READS: Final = {"append": ("r",), "wr": ("r",), "txn-kv": ("r", "r", "lock", "s
 
 
 def append(spec: TestSpec) -> Workload:
-    """Txn: transactions that read lists and append to them."""
+    """Checks the isolation level with reads and appends on lists (requires transactions).
+
+    Random transactions read lists and append unique elements, as in Elle's list-append. The reads
+    reveal the dependencies between transactions, which must not form a cycle that the isolation
+    level forbids.
+    """
     return _workload("append", spec)
 
 
 def wr(spec: TestSpec) -> Workload:
-    """Txn: transactions that read and write registers."""
+    """Checks the isolation level with reads and writes on registers (requires transactions).
+
+    Random transactions read registers and write unique values, as in Elle's rw-register. The
+    checker searches for an order of the writes under which the history satisfies the isolation
+    level.
+    """
     return _workload("wr", spec)
 
 
 def txn_kv(spec: TestSpec) -> Workload:
-    """Txn: transactions of gets, scans, puts, inserts, deletes and compares."""
+    """Random gets, scans, puts, inserts, deletes and compares (requires transaction timestamps).
+
+    Every read must return the version that its timestamp requires, and no two writers of a key may
+    overlap.
+    """
     require_timestamps("txn-kv", spec)
     return _workload("txn-kv", spec)
 
 
 def mini(spec: TestSpec) -> Workload:
-    """Txn: short transactions that read each register before they write it."""
+    """Checks the isolation level with short read-then-write transactions (requires transactions).
+
+    Each transaction reads one or two registers before it writes them. The reads determine the order
+    of all writes, so even long histories are checked quickly.
+    """
     return _workload("mini", spec)
 
 
@@ -93,7 +111,7 @@ def keys_of_micros(op: Op) -> Iterable[int]:
 
 
 def final_reads(spec: TestSpec) -> FinalTxns:
-    """Transactions that read every key that was used, then the dumps."""
+    """Return a generator that reads every key that was used, and then dumps the nodes."""
     return FinalTxns(
         read=lambda keys: ("txn", None, [["r", key, None] for key in keys]),
         keys_of=keys_of_micros,
@@ -108,17 +126,17 @@ def _workload(name: str, spec: TestSpec) -> Workload:
         return f"{name}-{key:08d}"
 
     async def act(session: Transactions, op: Op, foot: Footprint) -> Any:
-        how = txn_options(options, op)
+        txn_opts = txn_options(options, op)
         transact_whole = getattr(session, "whole", None)
         if transact_whole is not None:
             return await transact_whole(op.value)
 
         async def body(txn: Txn) -> Any:
             return await run_micros(
-                txn, op.value, naming, mode=how.mode, locking=options.locking_reads
+                txn, op.value, naming, mode=txn_opts.mode, locking=options.locking_reads
             )
 
-        return await session.transact(body, how, foot)
+        return await session.transact(body, txn_opts, foot)
 
     draw = _draw_mini(options.read_share) if name == "mini" else _draw(name, options)
     workload = transactional(
@@ -139,15 +157,15 @@ def _workload(name: str, spec: TestSpec) -> Workload:
         return durable
     if spec.timestamps:
         return workload
-    # Final reads are still repeated, so that the run can later be checked at a weaker level.
+    # Keep repeating the final reads, so that the run can be rechecked at a weaker level later.
     return msgspec.structs.replace(workload, durability=durable.durability)
 
 
 def _checks_durability(name: str, guarantee: Guarantee) -> bool:
-    """Whether the run needs the durability check.
+    """Return whether the run needs the durability check.
 
-    Where reads must be current, a missing write already violates the isolation level.  Where appends
-    may overwrite each other, a missing element is no anomaly.
+    If reads must be current, a missing write already violates the isolation level. If appends may
+    overwrite each other, a missing element is not an anomaly.
     """
     if name == "txn-kv" or guarantee.implies("strong-snapshot-isolation"):
         return False
@@ -155,7 +173,7 @@ def _checks_durability(name: str, guarantee: Guarantee) -> bool:
 
 
 def _accesses(op: Op) -> Sequence[Access]:
-    """The micro-operations of a transaction; the isolation checker rejects malformed ones."""
+    """Return a transaction's well-formed micro-operations. The isolation checker rejects the rest."""
     if op.f != "txn" or not isinstance(op.value, list | tuple):
         return ()
     return [
@@ -166,12 +184,13 @@ def _accesses(op: Op) -> Sequence[Access]:
 
 
 def _client_checkers(name: str, guarantee: Guarantee) -> Mapping[str, Checker]:
-    """The checkers that need only the clients' history.
+    """Return the checkers that need only what the clients observed.
 
-    If an append is a read and a write, and updates may be lost, lists do not show the order of appends.
+    If an append is implemented as a read and a write, and updates may be lost, lists do not reveal
+    the order of appends.
     """
     if name in ("wr", "mini"):
-        # Registers do not show the order of commits, which "prefix" is about.
+        # "prefix" constrains the commit order, which registers do not reveal.
         level = "strong-session-causal" if guarantee.level == WITHOUT_LOCKS else guarantee.level
         checker: IsolationChecker = RwRegisterChecker(level)
     elif name != "append" or (guarantee.allows_lost_updates and guarantee.timestamps):

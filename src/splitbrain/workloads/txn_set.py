@@ -1,6 +1,7 @@
-"""``txn-set``: a set whose elements are keys of their own: added by inserts, read by scans.
+"""The ``txn-set`` workload, in which each element of a set is a separate key.
 
-Unlike the sets of :mod:`.set`, one set can span several shards.
+Elements are added with inserts and read with scans. Unlike in :mod:`.set`, one set can span several
+shards.
 """
 
 from __future__ import annotations
@@ -34,9 +35,13 @@ OPTIONS = TxnSetOptions.declarations()
 
 
 def txn_set(spec: TestSpec) -> Workload:
-    """Txn: a set with a key for each element, read by scans; no element may get lost."""
+    """Elements inserted as separate keys must all appear in later scans (requires transactions).
+
+    Each element is a key, so a set can span several shards. No acknowledged element may be lost,
+    and stale scans are anomalies if the isolation level requires current reads.
+    """
     options, guarantee = TxnSetOptions.of(spec), Guarantee.of(spec)
-    # A store that ignores locks may for a while miss acknowledged writes.
+    # A store that ignores locks may temporarily miss acknowledged writes.
     reads_are_current = (
         guarantee.implies("strong-read-committed") or guarantee.level == WITHOUT_LOCKS
     )

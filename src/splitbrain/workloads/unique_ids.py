@@ -1,14 +1,14 @@
-"""``unique-ids``: clients request ids, and no id may be returned twice.
+"""The ``unique-ids`` workload, which checks that no ID is returned twice.
 
-An id is the next value of a counter in a raw key, taken by compare-and-swap.  A system whose
-compare-and-swap uses the state of a single replica returns an id twice: once on either side of a
-partition.  Every worker uses every counter in turn.  Of k counters, counter c returns c, k + c,
-2 k + c ..., so that ids of different counters differ.
+An ID is the next value of a counter in a raw key, taken with compare-and-swap. A system whose
+compare-and-swap uses the state of a single replica returns the same ID on both sides of a
+partition. Every worker uses every counter in turn. With k counters, counter c returns c, k + c, 2k
++ c and so on, so different counters never collide.
 
-If a system's sessions have ``async def generate()``, that returns the ids instead.
+If a system's sessions have an ``async def generate()`` method, it is used to get the IDs instead.
 
-There are several counters (``keys``) because a single one is unfair: a worker far from the leader loses
-every race as soon as the near ones take ids faster than its compare-and-swap travels.
+There are several counters (``keys``) because a single one would be unfair. A worker far from the
+leader loses every race once nearby workers take IDs faster than its compare-and-swap can travel.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ OPTIONS = UniqueIdsOptions.declarations()
 
 
 class IdsClient(SessionClient):
-    """``generate``: the next value of the counter whose turn it is, by the operation's index."""
+    """Implements ``generate`` by incrementing the counter that the operation's index selects."""
 
     def __init__(
         self, open_kv: OpenKv, counters: int, tries: int, session: Kv | None = None
@@ -45,7 +45,7 @@ class IdsClient(SessionClient):
 
     async def _do(self, session: Kv, op: Op) -> Any:
         if op.f != "generate":
-            raise HarnessError(f"unique-ids has no operation {op.f!r}")
+            raise HarnessError(f"unknown operation {op.f!r}: expected generate")
         generate = getattr(session, "generate", None)
         if generate is not None:
             return await generate()
@@ -60,7 +60,11 @@ class IdsClient(SessionClient):
 
 
 def unique_ids(spec: TestSpec) -> Workload:
-    """Ids from shared counters; no id may be given twice."""
+    """Clients request IDs, and no ID may be returned twice.
+
+    The IDs come from the system's ``generate`` method if it has one, and otherwise from shared
+    counters that are incremented with compare-and-swap.
+    """
     options = UniqueIdsOptions.of(spec)
     counters, tries = options.keys, options.tries
     return Workload(

@@ -1,7 +1,8 @@
-"""``write-skew``: one of each pair of doctors must stay on call; each looks at both before leaving.
+"""The ``write-skew`` workload, in which one doctor of each pair must stay on call.
 
-Under snapshot isolation both may leave at once, which is reported as allowed.  A serializable system,
-or pessimistic transactions that lock what they read, must prevent it.
+Each doctor checks that the other is on call before leaving. Under snapshot isolation both can leave
+concurrently, which is reported as allowed. Serializable transactions, and pessimistic transactions
+that lock what they read, must prevent it.
 """
 
 from __future__ import annotations
@@ -35,7 +36,12 @@ OPTIONS = WriteSkewOptions.declarations()
 
 
 def write_skew(spec: TestSpec) -> Workload:
-    """Txn: one doctor of each pair must stay on call; snapshot isolation may violate this."""
+    """Two concurrent updates must not jointly break a constraint (requires transactions).
+
+    One doctor of each pair must stay on call, and each checks the other before leaving. If both
+    leave, that is write skew, which is an anomaly under serializability but allowed under snapshot
+    isolation.
+    """
     options, guarantee = WriteSkewOptions.of(spec), Guarantee.of(spec)
 
     def doctor(op: Op, member: int) -> str:
@@ -49,7 +55,7 @@ def write_skew(spec: TestSpec) -> Workload:
     async def leave(txn: Txn, op: Op, locking: bool) -> Any:
         members_on_call = await on_call(txn, op, locking)
         if not members_on_call[1 - op.value]:
-            raise Definite("alone", "the other is off")
+            raise Definite("alone", "the other doctor is off call")
         await txn.put(doctor(op, op.value), "off")
         return op.value
 

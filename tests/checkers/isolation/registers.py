@@ -1,4 +1,4 @@
-"""Small histories of transactions over registers, and the levels that they have by definition."""
+"""Small register histories, and brute-force implementations of the level definitions."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ INITIAL = -1
 
 
 def random_txns(random: Random, most: int = 5) -> list[Txn]:
-    """Transactions that mostly read one state, sometimes an old one, and seldom arbitrary values."""
+    """Generate transactions that usually read one state, sometimes an old one, rarely anything."""
     clients = [random.randint(1, 2) for _ in range(random.randint(2, 4))]
     clients = clients[: most if sum(clients) <= most else 2]
     schedule = [client for client, count in enumerate(clients) for _ in range(2 * count)]
@@ -46,9 +46,7 @@ def random_txns(random: Random, most: int = 5) -> list[Txn]:
                 state[key] = writes[key] = value
         if txn.status != "fail" or random.random() < 0.3:
             states.append({**states[-1], **writes})
-    if (
-        random.random() < anomaly_chance / 2
-    ):  # any value written at any time, even if overwritten
+    if random.random() < anomaly_chance / 2:  # any value ever written, even if overwritten
         micro = random.choice(random.choice(txns).micros)
         written_values = [
             value for txn in txns for f, key, value in txn.micros if (f, key) == ("w", micro[1])
@@ -59,7 +57,7 @@ def random_txns(random: Random, most: int = 5) -> list[Txn]:
 
 
 def ordered_pairs(txns: list[Txn], time: int) -> set[tuple[int, int]]:
-    """Pairs of transactions that are ordered by their client (``time`` 1), or by real time (2)."""
+    """Return the pairs of transactions ordered by client (``time`` 1) or by real time (2)."""
     return {
         (first, second)
         for first, second in itertools.permutations(range(len(txns)), 2)
@@ -69,7 +67,7 @@ def ordered_pairs(txns: list[Txn], time: int) -> set[tuple[int, int]]:
 
 
 def assumed_pairs(txns: list[Txn], time: int) -> set[tuple[int, int]]:
-    """Pairs of writers whose versions of a key are ordered if access is monotonic."""
+    """Return the pairs of writers whose versions are ordered if access is monotonic."""
     writer_of = writers(txns)
     first_versions, last_versions = {}, {}
     for number, txn in enumerate(txns):
@@ -94,11 +92,12 @@ def writers(txns: list[Txn]) -> dict[Any, int]:
     return {None: INITIAL, **writer_of}
 
 
-# --- serializability, snapshot isolation: execute in all orders --------------------------------------
+# --- serializability and snapshot isolation: try every execution order
+# -------------------------------
 
 
 def is_explainable(txns: list[Txn], *, snapshot: bool, time: int, versions: int = 0) -> bool:
-    """Whether some order of begins and commits explains all reads."""
+    """Return whether some order of begins and commits explains all reads."""
     time_order = ordered_pairs(txns, time)
     required = {number for number, txn in enumerate(txns) if txn.status == "ok"}
     version_order = assumed_pairs(txns, versions) if versions else set()
@@ -125,7 +124,7 @@ def is_explainable(txns: list[Txn], *, snapshot: bool, time: int, versions: int 
 
 
 def follows(order: tuple[int, ...], pairs: set[tuple[int, int]]) -> bool:
-    """Whether an order respects all pairs of which it has both ends."""
+    """Return whether an order respects every pair whose two members it contains."""
     position = {number: index for index, number in enumerate(order)}
     return all(
         position[first] < position[second]
@@ -144,14 +143,15 @@ def _fits(txn: Txn, state: State) -> bool:
     return True
 
 
-# --- weaker levels: axioms about an order of commits --------------------------------------------------
+# --- weaker levels: axioms on the commit order
+# --------------------------------------------------------
 
 Reads = list[list[tuple[int, int]]]
-"""For each transaction the key and the writer of each read of another's write, in order."""
+"""For each transaction, the (key, writer) of each read of another's write, in order."""
 
 
 def is_permitted(txns: list[Txn], *, rule: str, time: int, versions: int = 0) -> bool:
-    """Whether some order of commits obeys the rule: committed, monotonic, atomic or causal."""
+    """Return whether some commit order obeys the rule (committed, monotonic, atomic or causal)."""
     reads = _reads(txns, repeatable=rule in ("atomic", "causal"))
     if reads is None:
         return False
@@ -177,7 +177,7 @@ def is_permitted(txns: list[Txn], *, rule: str, time: int, versions: int = 0) ->
 
 
 def _reads(txns: list[Txn], *, repeatable: bool) -> Reads | None:
-    """The reads; None if one is not of a last committed write, or not ``repeatable`` but must be."""
+    """Return the reads, or None if one saw an uncommitted value or violates ``repeatable``."""
     writer_of = writers(txns)
     last_writes = {
         (number, k): v for number, txn in enumerate(txns) for f, k, v in txn.micros if f == "w"
@@ -211,7 +211,7 @@ def _implied_version_orders(
     *,
     in_order: bool,
 ) -> set[tuple[int, int]]:
-    """Pairs of writers of a key: one that a reader had seen, and the one whose write it read."""
+    """Return the pairs of writers of a key: one visible to a reader, then the one it read from."""
     written_keys = {
         (number, k) for number, txn in enumerate(txns) for f, k, _ in txn.micros if f == "w"
     }

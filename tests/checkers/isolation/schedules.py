@@ -1,4 +1,4 @@
-"""Small histories of transactions over lists, and their levels by trying all orders."""
+"""Small list-append histories, and brute-force implementations of the level definitions."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ Micros = list[list[Any]]
 
 @dataclass
 class Txn:
-    """``begin`` and ``end`` say when it ran; ``status`` how it ended."""
+    """A transaction that ran from ``begin`` to ``end``, with the outcome ``status``."""
 
     process: int
     begin: float
@@ -39,7 +39,7 @@ def history(txns: list[Txn]) -> History:
 
 
 def random_txns(random: Random, most: int = 5) -> list[Txn]:
-    """Transactions whose reads return prefixes of one order of each key, sometimes old ones."""
+    """Generate transactions whose reads return prefixes, sometimes stale, of one order per key."""
     txns = [
         Txn(number, begin, end, [], random.choices(["ok", "info", "fail"], [12, 2, 1])[0])
         for number, (begin, end) in enumerate(_spans(random, random.randint(2, most)))
@@ -52,7 +52,7 @@ def random_txns(random: Random, most: int = 5) -> list[Txn]:
 
 
 def _spans(random: Random, count: int) -> list[tuple[float, float]]:
-    """Begins and ends; either many spans overlap or only neighbouring ones."""
+    """Draw (begin, end) pairs, of which either many overlap or only neighboring ones do."""
     times = sorted(random.random() for _ in range(2 * count))
     if random.random() < 0.5:
         random.shuffle(times)
@@ -65,7 +65,7 @@ def _spans(random: Random, count: int) -> list[tuple[float, float]]:
 
 
 def _fill_in_requests(random: Random, txns: list[Txn], keys: range) -> dict[int, list[int]]:
-    """Fill in the micro-operations of each transaction; returns an order of the appends to each key."""
+    """Fill in each transaction's micro-operations, and return an order of the appends per key."""
     orders: dict[int, list[int]] = {key: [] for key in keys}
     for number, txn in enumerate(txns):
         for key in random.sample(keys, random.randint(1, len(keys))):
@@ -86,7 +86,7 @@ def _fill_in_requests(random: Random, txns: list[Txn], keys: range) -> dict[int,
 def _fill_in_reads(
     random: Random, txns: list[Txn], number: int, orders: dict[int, list[int]]
 ) -> None:
-    """Fill in what each read returns: appends of others, and then those of the reader itself."""
+    """Fill in the result of each read: other transactions' appends, followed by the reader's."""
     own_appends: dict[int, list[int]] = {key: [] for key in orders}
     for micro in txns[number].micros:
         f, key, value = micro
@@ -100,7 +100,7 @@ def _fill_in_reads(
 def _observed_elements(
     random: Random, txns: list[Txn], number: int, order: list[int]
 ) -> list[int]:
-    """What a read returns of other transactions' appends; seldom some of a failed transaction."""
+    """Draw the appends of others that a read returns, rarely including those of a failed one."""
     observed = [v for v in order if txns[v // 10].status != "fail" or random.random() < 0.02]
     own_indexes = [index for index, v in enumerate(observed) if v // 10 == number]
     readable_lengths = [
@@ -111,7 +111,7 @@ def _observed_elements(
 
 
 def _share_clients(random: Random, txns: list[Txn]) -> None:
-    """Let some clients run several transactions one after another, until an outcome is unknown."""
+    """Let some clients run several transactions in sequence, until one has an unknown outcome."""
     last: dict[int, Txn] = {}
     for txn in txns:
         for process, previous in last.items():
@@ -121,7 +121,7 @@ def _share_clients(random: Random, txns: list[Txn]) -> None:
         last[txn.process] = txn
 
 
-# --- levels as Adya defines them, by all version orders ------------------------
+# --- Adya's definitions, by enumerating all version orders ---------------------
 
 
 Pairs = set[tuple[int, int]]
@@ -129,13 +129,13 @@ Pairs = set[tuple[int, int]]
 
 @dataclass
 class Read:
-    """A read of a committed transaction, without the transaction's own appends at the end."""
+    """A read by a committed transaction, without that transaction's own trailing appends."""
 
     reader: int
     key: int
     elements: list[int]
     updating: bool
-    """Whether the reader then appended to the key, and did not read it again before."""
+    """Whether the reader's next access to the key was an append."""
 
 
 def reads_of(txns: list[Txn]) -> list[Read]:
@@ -153,11 +153,11 @@ def reads_of(txns: list[Txn]) -> list[Read]:
 
 
 def adya_levels(txns: list[Txn]) -> set[str]:
-    """Levels that hold because some version order has none of the phenomena that they proscribe."""
+    """Return the levels for which some version order has none of the proscribed phenomena."""
     levels: set[str] = set()
     reads = reads_of(txns)
     has_wrong_reads = any(_aborted_or_intermediate(txns, read) for read in reads)
-    for read in reads:  # appends of failed transactions are in no order
+    for read in reads:  # failed appends are not part of any order
         read.elements = [v for v in read.elements if txns[v // 10].status != "fail"]
     committed = _committed(txns, reads)
     time_orders = [_ordered_pairs(txns, committed, time) for time in range(3)]
@@ -201,7 +201,7 @@ def _aborted_or_intermediate(txns: list[Txn], read: Read) -> bool:
 
 
 def _in_order(txns: list[Txn], orders: dict[int, tuple[int, ...]]) -> bool:
-    """Whether appends of one transaction to a key are in the order in which it made them."""
+    """Return whether each transaction's appends to a key appear in the order it made them."""
     return all(
         [v for v in order if v // 10 == n] == sorted(v for v in order if v // 10 == n)
         for order in orders.values()
@@ -212,7 +212,7 @@ def _in_order(txns: list[Txn], orders: dict[int, tuple[int, ...]]) -> bool:
 def _levels_by_missed_versions(
     txns: list[Txn], reads: list[Read], orders: dict[int, tuple[int, ...]], dependencies: Pairs
 ) -> set[str]:
-    """Levels that proscribe some reads of old versions; ``dependencies`` are all others."""
+    """Return the satisfied levels that restrict stale reads, given the ww and wr dependencies."""
     levels = set()
     missed = [(read, orders.get(read.key, ())[len(read.elements) :]) for read in reads]
     missed_writers = {(read.reader, v // 10) for read, later in missed for v in later}
@@ -235,13 +235,13 @@ def _levels_by_missed_versions(
 
 
 def _committed(txns: list[Txn], reads: list[Read]) -> list[int]:
-    """Transactions that were acknowledged, or whose appends were read."""
+    """Return the transactions that were acknowledged or whose appends were read."""
     observed = {v // 10 for read in reads for v in read.elements}
     return [n for n, txn in enumerate(txns) if txn.status == "ok" or n in observed]
 
 
 def _ordered_pairs(txns: list[Txn], committed: list[int], time: int) -> Pairs:
-    """Pairs of transactions that are ordered by their client (``time`` 1), or by real time (2)."""
+    """Return the pairs of transactions ordered by client (``time`` 1) or by real time (2)."""
     return {
         (a, b)
         for a, b in itertools.permutations(committed, 2)
@@ -251,7 +251,7 @@ def _ordered_pairs(txns: list[Txn], committed: list[int], time: int) -> Pairs:
 
 
 def _paths(pairs: Pairs) -> Pairs:
-    """Pairs of transactions of which a path leads from the first to the second."""
+    """Return the transitive closure of the pairs."""
     reachable = {(a, b) for a, b in pairs if a != b}
     for middle in {a for a, _ in reachable}:
         targets = [b for a, b in reachable if a == middle]
@@ -266,7 +266,7 @@ def _acyclic(pairs: Pairs) -> bool:
 def _orders(
     elements: dict[int, list[int]], reads: list[Read]
 ) -> Iterator[dict[int, tuple[int, ...]]]:
-    """Orders of versions that explain all reads."""
+    """Yield the version orders that explain all reads."""
     possible_orders = []
     for key, values in elements.items():
         prefixes = [tuple(read.elements) for read in reads if read.key == key]
@@ -278,7 +278,7 @@ def _orders(
         yield dict(zip(elements, chosen, strict=True))
 
 
-# --- levels as Cerone, Bernardi and Gotsman define them, by visibility ----------
+# --- Cerone, Bernardi and Gotsman's definitions, in terms of visibility ---------
 
 
 AXIOMS = {
@@ -299,7 +299,7 @@ AXIOMS = {
 
 
 def cerone_levels(txns: list[Txn]) -> set[str]:
-    """Levels whose axioms hold for some order of the transactions and some visibility."""
+    """Return the levels whose axioms hold for some transaction order and visibility relation."""
     levels: set[str] = set()
     reads = reads_of(txns)
     if any(_aborted_or_intermediate(txns, read) for read in reads) or not _read_own_appends(
@@ -340,7 +340,7 @@ def cerone_levels(txns: list[Txn]) -> set[str]:
 
 
 def _read_own_appends(txns: list[Txn]) -> bool:
-    """Whether each transaction's reads have all its earlier appends."""
+    """Return whether every read includes all earlier appends of its own transaction."""
     return all(
         [v for v in value if v // 10 == number]
         == [v for f2, k2, v in txn.micros[:index] if f2 == "append" and k2 == key]
@@ -358,7 +358,7 @@ def _visible_pairs(
     time_orders: dict[str, Pairs],
     axioms: str,
 ) -> Pairs:
-    """All pairs of which the second transaction must see the first."""
+    """Return all pairs in which the second transaction must see the first."""
     for time in time_orders.keys() & axioms.split():
         pairs = pairs | time_orders[time]
     if "total" in axioms:

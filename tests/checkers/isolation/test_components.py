@@ -1,4 +1,4 @@
-"""Strong components, compared with networkx; also where the times do not help."""
+"""Compares strongly connected components with networkx, with useful and useless time hints."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import numpy as np
 from splitbrain.checkers.isolation.components import strong_components
 
 
-def test_components_are_those_of_networkx() -> None:
+def test_components_match_networkx() -> None:
     count = 0
     for seed in range(250):
         random = Random(seed)

@@ -1,8 +1,8 @@
-"""The cases of Elle's own tests, with the results that its authors expect.
+"""Elle's list-append test cases, with the results that its authors expect.
 
-The differences are on purpose: kinds have no ``-item``, as lists have no predicates; a cycle is
-reported as its simplest kind; and a history of one transaction that read uncommitted data does have
-read uncommitted.
+There are three intentional differences. Kinds have no ``-item`` suffix, because lists have no
+predicates. A cycle is reported as its simplest kind. A history in which one transaction read
+uncommitted data satisfies read uncommitted.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from splitbrain.checkers.isolation.checker import ListAppendChecker
 from splitbrain.checkers.verdict import Result
 from splitbrain.history.formats import read
 
-# file -> kinds that must be found, levels that must not hold, levels that must hold
+# file -> (kinds that must be found, violated levels, satisfied levels)
 CASES = {
     "g0": ("G0", "read-uncommitted", ""),
     "g1a": ("G1a", "read-committed", "read-uncommitted"),
@@ -62,30 +62,30 @@ def corpus() -> Path:
     return Path(directory) / "transactions"
 
 
-def judge(path: Path, level: str) -> Result:
+def check_level(path: Path, level: str) -> Result:
     return ListAppendChecker(level).check(read(path).history, {}, Budget())
 
 
 def check(path: Path, kinds: str, violated_levels: str, valid_levels: str) -> None:
     for level in violated_levels.split():
-        result = judge(path, level)
+        result = check_level(path, level)
         assert result.verdict == "invalid", level
         assert result.anomalies
         assert set(kinds.split()) <= set(result.stats["kinds"])
     for level in valid_levels.split():
-        assert judge(path, level).verdict == "valid", level
+        assert check_level(path, level).verdict == "valid", level
 
 
 @pytest.mark.parametrize("name", CASES)
-def test_elles_cases(name: str) -> None:
+def test_list_append_verdicts_match_elle(name: str) -> None:
     check(corpus() / "elle-inline" / "append" / f"{name}.edn", *CASES[name])
 
 
-def test_no_case_is_left_out() -> None:
+def test_every_elle_case_is_covered() -> None:
     names = {path.stem for path in (corpus() / "elle-inline" / "append").glob("*.edn")}
     assert names == set(CASES)
 
 
-def test_snapshot_isolation_with_write_skew() -> None:
+def test_write_skew_satisfies_snapshot_isolation() -> None:
     path = corpus() / "elle" / "si-without-g-single.edn"
     check(path, "G2-item", "repeatable-read", "snapshot-isolation")

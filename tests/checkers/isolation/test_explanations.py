@@ -1,10 +1,13 @@
-"""Explanations of anomalies are true of the history."""
+"""The explanations and evidence of anomalies match the history."""
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from random import Random
 from typing import Any
+
+import pytest
 
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.isolation.appends import Appends, Transaction
@@ -20,12 +23,12 @@ from .schedules import history, random_txns
 from .test_schedulers import SCHEDULERS, Database, parse_transactions
 
 
-def judge(events: History) -> Result:
+def check_level(events: History) -> Result:
     return ListAppendChecker().check(events, {}, Budget())
 
 
 def check_steps(events: History, anomaly: Anomaly) -> list[str]:
-    """Compare each step with the history; returns the kinds of the steps."""
+    """Verify each dependency against the history, and return the kinds of the dependencies."""
     assert anomaly.picture is not None
     graph = anomaly.picture["graph"]
     txn_events = [
@@ -50,6 +53,18 @@ def check_steps(events: History, anomaly: Anomaly) -> list[str]:
     return [step["kind"] for step in steps]
 
 
+def check_evidence(events: History, anomaly: Anomaly) -> None:
+    """Verify that the evidence introduces each transaction at one of its own events."""
+    lines = [step for step in anomaly.steps if step.op >= 0]
+    conclusions = " ".join(step.text for step in anomaly.steps if step.op < 0)
+    assert conclusions
+    for line in lines:
+        assert line.op in anomaly.ops
+        assert line.text.startswith(f"process {events.at(line.op).process} ")
+    introduced = re.findall(r"T\d+", " ".join(line.text for line in lines))
+    assert set(re.findall(r"T\d+", conclusions)) <= set(introduced)
+
+
 def check_dependency(events: History, kind: str, first: Any, second: Any) -> None:
     if kind == "wr":
         assert (first[0], second[0]) == ("append", "r")
@@ -60,7 +75,8 @@ def check_dependency(events: History, kind: str, first: Any, second: Any) -> Non
     else:
         assert (first[0], second[0]) == ("append", "append")
         reads = [
-            (value or [], second in op.value)  # a transaction sees its own appends too early
+            # A transaction sees its own appends before they are committed.
+            (value or [], second in op.value)
             for op in events
             if op.type == "ok"
             for f, key, value in op.value
@@ -85,18 +101,61 @@ def test_each_step_of_a_cycle_matches_the_history() -> None:
     histories += [history(random_txns(Random(seed))) for seed in range(250)]
     kinds: Counter[str] = Counter()
     for events in histories:
-        for anomaly in judge(events).anomalies:
+        for anomaly in check_level(events).anomalies:
             steps = check_steps(events, anomaly)
             kinds.update(steps)
-            if anomaly.key is None:  # a cycle: each step begins where the previous one ended
+            check_evidence(events, anomaly)
+            if anomaly.key is None:  # a cycle, so each step begins where the previous one ended
                 assert anomaly.picture is not None
                 ends = [
                     (step["source"], step["target"])
                     for step in anomaly.picture["graph"]["steps"]
                 ]
                 assert ends == [(index, (index + 1) % len(ends)) for index in range(len(ends))]
-                assert anomaly.explanation.count(" before T") >= len(ends)
+                assert anomaly.explanation.count(" must precede T") >= len(ends)
     assert min(kinds[kind] for kind in ("ww", "wr", "rw", "process", "realtime")) >= 10, kinds
+
+
+@pytest.mark.parametrize(
+    ("notation", "expected"),
+    [
+        (
+            "rx ay1, ry ax2 | rx2 ry1",
+            [
+                "process 1001 committed T1, which read key 210 as [] and appended 1 to key 211",
+                "process 1002 committed T2, which read key 211 as [] and appended 2 to key 210",
+                "T1 must precede T2: T1 read key 210 as [], without T2's append of 2",
+                "T2 must precede T1: T2 read key 211 as [], without T1's append of 1",
+                "no order of the transactions satisfies both requirements (write skew)",
+            ],
+        ),
+        (
+            "1:ax1 | 2:rx | 3:rx1",
+            [
+                "process 1001 committed T1, which appended 1 to key 210",
+                "process 1002 began T2",
+                "process 1002 committed T2, which read key 210 as []",
+                "T1 must precede T2: T1 was acknowledged before T2 began",
+                "T2 must precede T1: T2 read key 210 as [], without T1's append of 1",
+                "no order of the transactions satisfies both requirements (stale read)",
+            ],
+        ),
+        (
+            "!ax1 | 2:rx1",
+            [
+                "process 1001 aborted T2, which appended 1 to key 210",
+                "process 1002 committed T1, which read key 210 as [1]",
+                "T1 read 1 from key 210, but that element was appended by T2, which failed",
+            ],
+        ),
+    ],
+    ids=["write skew", "stale read", "aborted read"],
+)
+def test_the_evidence_lists_the_transactions_and_then_the_contradiction(
+    notation: str, expected: list[str]
+) -> None:
+    (anomaly,) = check_level(History(parse_transactions(notation))).anomalies
+    assert [step.text for step in anomaly.steps] == expected
 
 
 def test_the_shortest_of_many_anomalies_are_reported() -> None:
@@ -106,7 +165,7 @@ def test_the_shortest_of_many_anomalies_are_reported() -> None:
         for op in parse_transactions(long if number < 300 else "rx ax1, rx ax2 | rx12"):
             value = [[f, number, element] for f, _, element in op.value]
             events.append(Op(process=op.process, type=op.type, f="txn", value=value))
-    result = judge(History(events))
+    result = check_level(History(events))
     assert result.stats["kinds"]["lost-update"] == 600
     shown = [anomaly for anomaly in result.anomalies if anomaly.kind == "lost-update"]
     assert len(shown) == 5
@@ -116,15 +175,15 @@ def test_the_shortest_of_many_anomalies_are_reported() -> None:
 def test_incompatible_reads_are_explained_with_both_readers() -> None:
     events = History(parse_transactions("ax1, ax2 | rx12, rx21"))
     anomaly = next(
-        each for each in judge(events).anomalies if each.kind == "incompatible-order"
+        each for each in check_level(events).anomalies if each.kind == "incompatible-order"
     )
-    assert "T1 read 2 as element 1 of key 210, and T2 read 1 there" in anomaly.explanation
+    assert "T1 read 2 at position 1 of key 210, but T2 read 1 there" in anomaly.explanation
     assert anomaly.picture is not None
     (lane,) = anomaly.picture["graph"]["versions"]
     assert [each["after"] for each in lane["forks"]] == [0]
 
 
-def test_registers_are_explained_likewise() -> None:
+def test_read_skew_on_registers_is_explained() -> None:
     """T2 saw one write of T1, but missed the other."""
     values = [[["w", "x", 1], ["w", "y", 1]], [["r", "x", 1], ["r", "y", None]]]
     events = History(
@@ -147,6 +206,6 @@ def test_registers_are_explained_likewise() -> None:
         {"key": "y", "line": ({"read_by": (1,)}, {"text": "1", "by": 0})},
     )
     assert anomaly.explanation.splitlines()[:2] == [
-        "read skew: T1 before T2, because T2 read T1's write of 1 to key x;",
-        "but T2 before T1, because T2 read key y as null, which T1's write of 1 replaced.",
+        "read skew: T1 must precede T2, because T2 read T1's write of 1 to key x;",
+        "but T2 must precede T1, because T2 read key y as null, before T1 overwrote it with 1.",
     ]

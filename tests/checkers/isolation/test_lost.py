@@ -1,4 +1,4 @@
-"""Appends are reported as lost only if the database lost them, not if a replica lagged behind."""
+"""Appends are reported as lost only if the database lost them, not if a replica lagged."""
 
 from copy import deepcopy
 from random import Random
@@ -11,9 +11,9 @@ from splitbrain.history.op import Op
 
 
 def random_run(seed: int) -> tuple[History, set[int]]:
-    """A sequential history on a primary that may lose power, and perhaps a replica that lags.
+    """Generate a sequential history on a primary that may lose power and an optional lagging replica.
 
-    A client of the replica n2 reads there, and writes through it to the primary n1.
+    Clients of the replica n2 read locally, and their writes are forwarded to the primary n1.
     """
     random = Random(seed)
     versions: list[dict[str, list[int]]] = [{"x": [], "y": []}]
@@ -40,7 +40,7 @@ def random_run(seed: int) -> tuple[History, set[int]]:
     }
 
 
-def test_appends_reported_as_lost_are_gone():
+def test_appends_reported_as_lost_were_really_lost():
     lossy_histories = 0
     for seed in range(400):
         history, lost_elements = random_run(seed)

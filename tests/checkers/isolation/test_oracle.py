@@ -1,4 +1,4 @@
-"""All levels of small random histories, compared with a search through all orders."""
+"""Compares the levels of small random histories with a brute-force search over all orders."""
 
 from __future__ import annotations
 
@@ -38,21 +38,21 @@ def verdict_of(level: str, proven: Collection[str], ruled_out: Collection[str]) 
     return "valid" if level in proven else "invalid" if level in ruled_out else "unknown"
 
 
-def test_all_orders_agree_on_small_histories() -> None:
+def test_levels_match_brute_force_on_small_histories() -> None:
     verdicts = compare(range(250), most=5)
     for level in LEVELS:
         assert min(verdicts[level, "valid"], verdicts[level, "invalid"]) >= 10, verdicts
-        # Reads that contradict each other only leave levels open that allow them.
+        # Contradictory reads leave only the levels that allow them undecided.
         assert verdicts[level, "unknown"] <= (10 if "uncommitted" in level else 0), verdicts
 
 
 @pytest.mark.deep
-def test_all_orders_agree_on_many_small_histories() -> None:
+def test_levels_match_brute_force_on_many_small_histories() -> None:
     compare(range(1000, 51_000), most=6)
 
 
 def test_arbitrary_reads_are_explained() -> None:
-    """Reads of arbitrary values: no level both holds and is violated, and violations have anomalies."""
+    """With arbitrary reads, no level both holds and is violated, and violations have anomalies."""
     kinds: Counter[str] = Counter()
     for seed in range(500):
         random = Random(seed)

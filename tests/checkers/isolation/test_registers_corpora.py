@@ -1,12 +1,12 @@
-"""Cases of other checkers' own tests, with the results that their authors expect.
+"""Register test cases from other checkers, with the results that their authors expect.
 
-Elle's cases (``elle-inline/rw``) often read values that nobody wrote.  Elle accepts them, and its
-authors call it a bug where the verdict is *valid* then; here they are garbage reads, which no level
-above read uncommitted allows, and the order of such versions is not searched for.  A cycle is reported
+Elle's cases (``elle-inline/rw``) often read values that were never written. Elle accepts such
+reads, although its authors consider a resulting *valid* verdict a bug. Here they are garbage reads,
+which only read uncommitted allows, and no order is searched for such versions. A cycle is reported
 as its simplest kind.
 
-What AWDIT calls read committed is monotonic atomic view here, as in Elle; and it always includes the
-order of each client.
+AWDIT's read committed corresponds to monotonic atomic view here and in Elle. AWDIT's levels always
+include client order.
 """
 
 from __future__ import annotations
@@ -25,8 +25,7 @@ from splitbrain.history.op import Op
 
 from .test_corpora import corpus
 
-# file -> assumptions about versions, kinds that must be found, levels that must not hold, levels that
-# must hold
+# file -> (version assumptions, kinds that must be found, violated levels, satisfied levels)
 CASES = {
     "read-of-unwritten": (None, "garbage-read", "read-committed", "read-uncommitted"),
     "cyclic-versions-linearizable": ("realtime", "garbage-read", "read-committed", ""),
@@ -50,22 +49,22 @@ CASES = {
 
 
 @pytest.mark.parametrize("name", CASES)
-def test_elles_cases(name: str) -> None:
+def test_register_verdicts_match_elle(name: str) -> None:
     versions, kinds, violated_levels, valid_levels = CASES[name]
     history = read(corpus() / "elle-inline" / "rw" / f"{name}.edn").history
 
-    def judge(level: str) -> Result:
+    def check_level(level: str) -> Result:
         return RwRegisterChecker(level, versions).check(history, {}, Budget())
 
     for level in violated_levels.split():
-        result = judge(level)
+        result = check_level(level)
         assert result.verdict == "invalid", level
         assert set(kinds.split()) <= set(result.stats["kinds"])
     for level in valid_levels.split():
-        assert judge(level).verdict == "valid", level
+        assert check_level(level).verdict == "valid", level
 
 
-def test_no_case_is_left_out() -> None:
+def test_every_elle_case_is_covered() -> None:
     names = {path.stem for path in (corpus() / "elle-inline" / "rw").glob("*.edn")}
     assert names == set(CASES)
 
@@ -77,7 +76,7 @@ LEVELS = {
 }
 
 
-def test_awdits_cases() -> None:
+def test_register_verdicts_match_awdit() -> None:
     root, count = corpus(), 0
     for line in (root / "verdicts.tsv").read_text().splitlines():
         path, file_format, expected, *_ = line.split("\t")
@@ -93,7 +92,7 @@ def test_awdits_cases() -> None:
 
 
 def _awdit(text: str) -> Iterator[Op]:
-    """``w key value`` and ``r key value`` lines; ----- ends a transaction, ===== a session."""
+    """Parse ``w key value`` and ``r key value`` lines. ----- ends a transaction, ===== a session."""
     for process, session in enumerate(text.split("=====")):
         for txn in session.split("-----"):
             micros: list[Any] = [

@@ -1,4 +1,4 @@
-"""All levels of registers on small random histories, compared with their definitions."""
+"""Compares the levels of small random register histories with their definitions."""
 
 from __future__ import annotations
 
@@ -53,6 +53,7 @@ def compare(seeds: range, assumption: str | None = None) -> Counter[tuple[str, b
         ruled_out = {name for name in LEVELS if weaker(name) & set(result.stats["ruled_out"])}
         assert level in (holds if result.verdict == "valid" else ruled_out), (seed, level, txns)
         assert (result.verdict == "invalid") == bool(result.anomalies)
+        assert all(len(anomaly.steps) >= 2 for anomaly in result.anomalies), seed
         for name in sorted((holds | ruled_out) & DEFINITIONS.keys()):
             truth = DEFINITIONS[name](txns, versions=versions)
             assert (name in holds, name in ruled_out) == (truth, not truth), (seed, name, txns)
@@ -60,14 +61,14 @@ def compare(seeds: range, assumption: str | None = None) -> Counter[tuple[str, b
     return verdicts
 
 
-def test_definitions_agree_on_small_histories() -> None:
+def test_levels_match_their_definitions_on_small_histories() -> None:
     verdicts = compare(range(1000, 1450))
     for level in DEFINITIONS:
         assert min(verdicts[level, True], verdicts[level, False]) >= 10, verdicts
 
 
 @pytest.mark.parametrize("assumption", ["process", "realtime"])
-def test_definitions_agree_with_assumed_version_orders(assumption: str) -> None:
+def test_levels_match_their_definitions_with_assumed_version_orders(assumption: str) -> None:
     verdicts = compare(range(120), assumption)
     assert (
         min(sum(verdicts[level, holds] for level in DEFINITIONS) for holds in (True, False))
@@ -75,21 +76,22 @@ def test_definitions_agree_with_assumed_version_orders(assumption: str) -> None:
     )
 
 
-def test_the_solver_alone_agrees(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Without the derived orders, which leave the solver nothing to do in small histories."""
+def test_the_solver_is_correct_without_derived_orders(monkeypatch: pytest.MonkeyPatch) -> None:
+    """In small histories, derived orders normally leave nothing for the solver to do."""
 
     class ReachesNothing(Reach):
         def before(self, source: Any, target: Any) -> Any:
             return np.zeros(len(source), bool)
 
     monkeypatch.setattr(registers_solve, "Reach", ReachesNothing)
-    monkeypatch.setattr(registers_solve, "_SESSIONS", 0)  # derives nothing by clocks either
+    # Also disables derivation by vector clocks
+    monkeypatch.setattr(registers_solve, "_SESSIONS", 0)
     verdicts = compare(range(250))
     assert min(verdicts["serializable", holds] for holds in (True, False)) >= 10
 
 
 def test_a_derived_version_order_is_explained() -> None:
-    """Whichever of two writes came first, a transaction read both keys in the opposite order."""
+    """A transaction reads one key from each of two writers, which no order of them allows."""
     txns = [
         Txn(0, 0, 1, [["w", 0, 1], ["w", 1, 1]]),
         Txn(1, 0, 1, [["w", 0, 2], ["w", 1, 2]]),
@@ -98,11 +100,16 @@ def test_a_derived_version_order_is_explained() -> None:
     result = RwRegisterChecker("serializable").check(history(txns), {}, Budget())
     assert result.stats["kinds"] == {"G-single": 1, "fractured-read": 1}
     anomaly = next(each for each in result.anomalies if each.kind == "G-single")
-    assert anomaly.explanation.startswith("read skew: T1 before T2, because T2 read T1's write")
-    assert "key 0 held 1 before 2, because otherwise T3 before" in anomaly.explanation
+    assert anomaly.explanation.startswith(
+        "read skew: T1 must precede T2, because T2 read T1's write"
+    )
+    assert "key 0 held 1 before 2, because otherwise T3 must precede" in anomaly.explanation
     assert len(anomaly.ops) == 6
+    conclusions = [step.text for step in anomaly.steps if step.op < 0]
+    assert "held 1 before 2, as the opposite order would form the cycle T3 ->" in conclusions[0]
+    assert conclusions[-1].endswith("both requirements (read skew)")
 
 
 @pytest.mark.deep
-def test_definitions_agree_on_many_small_histories() -> None:
+def test_levels_match_their_definitions_on_many_small_histories() -> None:
     compare(range(2000, 50_000))

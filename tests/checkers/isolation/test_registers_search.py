@@ -1,4 +1,4 @@
-"""The search for a version order, compared with one that compares each pair of versions."""
+"""Compares the search for a version order with one that examines every pair of versions."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from .schedules import Txn, history
 
 
 def busy_txns(seed: int, count: int = 40) -> list[Txn]:
-    """Transactions that read snapshots, mostly the latest one, and write without reading."""
+    """Generate transactions that read snapshots, usually the latest, and make blind writes."""
     random = Random(seed)
     clients, keys = random.randint(2, 6), random.randint(2, 8)
     stale_chance, info_chance = random.choice([0.0, 0.0, 0.03, 0.2]), random.choice([0.0, 0.1])
@@ -39,7 +39,7 @@ def busy_txns(seed: int, count: int = 40) -> list[Txn]:
         states.append({**states[-1], **writes})
         if random.random() < info_chance:
             txn.status = "info"
-        # Real time orders little: all clients run in rounds.
+        # All clients run in rounds, so real time imposes little order.
         txn.begin, txn.end = 2 * (number // clients), 2 * (number // clients) + 1
         txns.append(txn)
     return txns
@@ -50,7 +50,7 @@ def registers(seed: int) -> Registers:
 
 
 def proves(reason: Reason) -> bool:
-    """Whether each combination of orders closes one of the cycles; checks their steps, too."""
+    """Return whether every combination of orders closes a cycle. Also validate the cycles."""
     for cycle in reason:
         ends = [step.target for step in cycle]
         assert [step.source for step in cycle] == ends[-1:] + ends[:-1]
@@ -62,7 +62,7 @@ def proves(reason: Reason) -> bool:
 
 
 @pytest.mark.parametrize("snapshot", [False, True])
-def test_clocks_derive_the_same_orders_as_comparing_each_pair(snapshot: bool) -> None:
+def test_vector_clocks_derive_the_same_orders_as_pairwise_comparison(snapshot: bool) -> None:
     outcomes = []
     for seed in range(24):
         data = registers(seed)
@@ -92,7 +92,7 @@ def undecided(search: _Search) -> set[frozenset[int]]:
 
 @pytest.mark.parametrize("snapshot", [False, True])
 @pytest.mark.parametrize("time", [0, 1])
-def test_verdicts_are_those_of_comparing_each_pair(snapshot: bool, time: int) -> None:
+def test_verdicts_match_pairwise_comparison(snapshot: bool, time: int) -> None:
     outcomes = []
     for seed in range(100, 120):
         data = registers(seed)
@@ -109,16 +109,16 @@ def test_verdicts_are_those_of_comparing_each_pair(snapshot: bool, time: int) ->
     assert min(map(outcomes.count, (True, False))) >= 2
 
 
-def test_a_schedule_replaces_no_version_that_is_still_to_be_read() -> None:
-    """Transaction 1 reads what 0 wrote, and 2, which ran earlier, replaces it."""
+def test_a_schedule_does_not_overwrite_a_version_with_pending_readers() -> None:
+    """Transaction 1 reads what 0 wrote. Transaction 2 ran earlier than 1, and overwrites it."""
     ends = [np.array(column) for column in ([0, 0], [0, 2], [0, 2], [0, 2], [1, -1])]
     edges = np.array([0]), np.array([1])
     positions = schedule(3, edges, np.array([0, 2, 1]), Spans(*ends))
     assert positions.tolist() == [0, 1, 2]
 
 
-def test_a_schedule_continues_where_all_wait() -> None:
-    """Two transactions each read a key that the other replaces."""
+def test_a_schedule_continues_when_all_transactions_wait() -> None:
+    """Each of two transactions reads a key that the other overwrites."""
     spans = Spans(
         *map(np.array, ([0, 1, 0, 1], [0, 0, 1, 2], [0, 0, 1, 2], [0, 0, 1, 2], [2, 1, -1, -1]))
     )
@@ -126,7 +126,7 @@ def test_a_schedule_continues_where_all_wait() -> None:
     assert positions.tolist() == [0, 1, 2]
 
 
-def test_a_hot_key_needs_no_pair_for_each_two_writes() -> None:
+def test_a_hot_key_does_not_need_quadratic_memory() -> None:
     """Five clients write a key 2,000 times, and update another key in between."""
     txns, last = [], None
     for number in range(2000):

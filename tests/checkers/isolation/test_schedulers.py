@@ -1,4 +1,4 @@
-"""Longer histories of databases whose level is known, without and with an injected anomaly."""
+"""Longer histories from databases with a known level, with and without an injected anomaly."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ SCHEDULERS = {
 
 
 class Client:
-    """Runs one transaction after another, one micro-operation in each step."""
+    """Runs transactions in sequence, one micro-operation per step."""
 
     def __init__(self, database: Database, process: int) -> None:
         self.database = database
@@ -46,7 +46,7 @@ class Client:
             f, key, value = self.micros[len(self.completed)]
             if database.kind == "locking" and not database.lock(self, key, f):
                 self.waits += 1
-                if self.waits > 20:  # a deadlock, perhaps
+                if self.waits > 20:  # probably a deadlock
                     self.end("fail")
                 return
             if f == "r":
@@ -79,14 +79,14 @@ class Client:
 
 @dataclass
 class Committed:
-    """What serializable snapshot isolation remembers about a committed transaction."""
+    """The state that serializable snapshot isolation keeps for a committed transaction."""
 
     read_keys: set[int]
     written_keys: set[int]
     out_conflict: bool = False
-    """A concurrent transaction wrote a key that it had read."""
+    """Whether a concurrent transaction wrote a key that this one had read."""
     in_conflict: bool = False
-    """A concurrent transaction had read a key that it wrote."""
+    """Whether a concurrent transaction had read a key that this one wrote."""
 
 
 class Database:
@@ -122,7 +122,7 @@ class Database:
         return True
 
     def certify(self, client: Client) -> bool:
-        """Whether the client may commit: no transaction may have both conflicts."""
+        """Return whether the client may commit without giving any transaction both conflicts."""
         new = Committed(
             {key for f, key, _ in client.completed if f == "r"},
             {key for f, key, _ in client.completed if f == "append"},
@@ -139,24 +139,24 @@ class Database:
         return True
 
 
-def judge(events: list[Op], level: str | None = None) -> Result:
+def check_level(events: list[Op], level: str | None = None) -> Result:
     return ListAppendChecker(level).check(History(events), {}, Budget())
 
 
 @pytest.mark.parametrize("seed", range(6))
 @pytest.mark.parametrize(("kind", "levels"), SCHEDULERS.items())
-def test_each_scheduler_has_its_levels(kind: str, levels: str, seed: int) -> None:
+def test_each_scheduler_satisfies_its_levels(kind: str, levels: str, seed: int) -> None:
     events = Database(kind, seed).events
     for level in levels.split():
-        result = judge(events, level)
+        result = check_level(events, level)
         assert result.verdict == "valid", result.summary
-    if levels != "strong-serializable":  # the histories do show the weaker level
-        assert judge(events, "serializable").verdict == "invalid"
+    if levels != "strong-serializable":  # the histories are not accidentally serializable
+        assert check_level(events, "serializable").verdict == "invalid"
 
 
-# kind -> transactions on keys of their own, and the weakest level that they violate.  ``|`` separates
-# concurrent transactions from later ones; a digit before one is its client, ``!`` says that it failed,
-# and ``~`` that it ended only after all others.
+# kind -> (transactions on fresh keys, the weakest level that they violate). ``|`` separates
+# concurrent transactions from later ones. A transaction may be prefixed with its client number,
+# with ``!`` if it failed, or with ``~`` if it ended after all others.
 ANOMALIES = {
     "G0": ("ax1 ay1, ax2 ay2 | rx12 ry21", "read-uncommitted"),
     "G1a": ("!ax1 | rx1", "read-committed"),
@@ -219,15 +219,17 @@ def test_an_anomaly_injected_into_a_long_history_is_found(kind: str) -> None:
     notation, level = ANOMALIES[kind]
     events = Database("serial", seed=7).events
     for index in (0, 300, len(events)):
-        result = judge([*events[:index], *parse_transactions(notation), *events[index:]], level)
+        result = check_level(
+            [*events[:index], *parse_transactions(notation), *events[index:]], level
+        )
         assert result.verdict == "invalid"
         assert kind in {anomaly.kind for anomaly in result.anomalies}
         assert set(result.stats["ruled_out"]) & weaker(level)
         assert all(len(anomaly.ops) <= 8 for anomaly in result.anomalies)
 
 
-def test_unread_appends_have_a_position_among_commits() -> None:
-    """T3 missed ``x1``, so it appended to ``z`` before T1, but it read ``y2``, which follows ``y1``."""
+def test_unread_appends_constrain_the_commit_order() -> None:
+    """T3 missed ``x1``, so it appended to ``z`` before T1. But it read ``y2``, after ``y1``."""
     events = parse_transactions("az1 ax1 ay1, ay2, ry12 rx az2")
-    assert judge(events, "update-atomic").verdict == "invalid"
-    assert judge(events, "causal").verdict == "valid"
+    assert check_level(events, "update-atomic").verdict == "invalid"
+    assert check_level(events, "causal").verdict == "valid"

@@ -1,4 +1,4 @@
-"""What each ``strong-session-`` level guarantees to a single client, as in the manual's table."""
+"""The guarantees of each ``strong-session-`` level for one client, as documented in the manual."""
 
 from __future__ import annotations
 
@@ -24,19 +24,19 @@ def read(key: str, *values: int) -> list[Any]:
 
 
 BROKEN: dict[str, tuple[str, list[tuple[int, list[Any]]]]] = {
-    "its second append stands before its first": (
+    "a client's appends are reordered": (
         "read-uncommitted",
         [(0, append("x", 1)), (0, append("x", 2)), (1, read("x", 2, 1))],
     ),
-    "its append stands before what it had read": (
+    "a client's append precedes an element that it had read": (
         "read-committed",
         [(1, append("x", 1)), (0, read("x", 1)), (0, append("x", 2)), (2, read("x", 2, 1))],
     ),
-    "it misses its own append": (
+    "a client misses its own append": (
         "read-atomic",
         [(0, append("x", 1)), (0, read("x")), (1, read("x", 1))],
     ),
-    "it misses what it had read": (
+    "a client misses an element that it had read": (
         "causal",
         [(1, append("x", 1)), (0, read("x", 1)), (0, read("x"))],
     ),
@@ -44,7 +44,7 @@ BROKEN: dict[str, tuple[str, list[tuple[int, list[Any]]]]] = {
 
 
 @pytest.mark.parametrize("what", BROKEN)
-def test_the_weakest_level_that_forbids_it(what: str) -> None:
+def test_a_session_anomaly_is_forbidden_from_its_weakest_level_upward(what: str) -> None:
     weakest, transactions = BROKEN[what]
     history = History(
         Op(

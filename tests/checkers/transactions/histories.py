@@ -1,4 +1,4 @@
-"""Random transactions on the database in memory, as a history."""
+"""Generates histories of random transactions on the in-memory database."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from splitbrain.history.history import History
 from .memory import Database, Recorder, Transaction, interleave
 
 KINDS = ("snapshot", "serializable", "locking", "mixed", "validated", "read-committed")
-"""``validated``: pessimistic, but serializable by validation."""
+"""``validated`` transactions are pessimistic, and serializable through read validation."""
 
 
 class Recipe(msgspec.Struct, frozen=True, kw_only=True):
@@ -28,16 +28,16 @@ class Recipe(msgspec.Struct, frozen=True, kw_only=True):
     transactions: int = 8
     keys: int = 4
     unique: bool = True
-    sins: tuple[str, ...] = ()
+    bugs: tuple[str, ...] = ()
     unknown: float = 0.0
     untraced: float = 0.0
-    tell_versions: bool = True
+    report_versions: bool = True
     dump: bool = True
     grouped: float = 0.0
 
 
-def recipe(seed: int, *, sins: Iterable[str] = (), **fixed: Any) -> Recipe:
-    """A recipe drawn from the seed."""
+def recipe(seed: int, *, bugs: Iterable[str] = (), **fixed: Any) -> Recipe:
+    """Draw a recipe from the seed."""
     stream = Random(seed).stream("recipe")
     fields: dict[str, Any] = {
         "kinds": tuple(stream.nonempty_subset(KINDS)),
@@ -47,21 +47,21 @@ def recipe(seed: int, *, sins: Iterable[str] = (), **fixed: Any) -> Recipe:
         "unique": stream.random() < 0.6,
         "unknown": stream.choice((0.0, 0.0, 0.2)),
         "untraced": stream.choice((0.0, 0.0, 0.3)),
-        "tell_versions": stream.random() < 0.6,
+        "report_versions": stream.random() < 0.6,
         "dump": stream.random() < 0.6,
         "grouped": stream.choice((0.0, 0.5, 0.9)),
     }
-    return Recipe(seed=seed, sins=tuple(sins), **{**fields, **fixed})
+    return Recipe(seed=seed, bugs=tuple(bugs), **{**fields, **fixed})
 
 
 def play(plan: Recipe) -> tuple[History, Database]:
-    """Run a recipe; returns the history, and the database as it is afterwards."""
+    """Run a recipe, and return the history and the final state of the database."""
     random = Random(plan.seed)
     database = Database(
         random.stream("database"),
-        sins=plan.sins,
+        bugs=plan.bugs,
         unknown_chance=plan.unknown,
-        tell_versions=plan.tell_versions,
+        report_versions=plan.report_versions,
     )
     recorder = Recorder()
     player = _Player(plan, database, recorder, random.stream("clients"))

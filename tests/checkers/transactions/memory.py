@@ -1,8 +1,8 @@
-"""A transactional database in memory with versions, one timestamp counter, locks, and optional bugs.
+"""An in-memory transactional database with versions, locks, a timestamp counter and optional bugs.
 
-It does what a correct system does (snapshot isolation, serializable by validation, two-phase locking,
-read committed), one step of one client at a time in an order drawn from the seed.  ``sins`` names
-mistakes that it makes now and then; ``sinned`` counts them.
+It implements snapshot isolation, serializability by validation, two-phase locking and read
+committed. Clients take one step at a time, in an order drawn from the seed. ``bugs`` names the
+mistakes that it occasionally makes, and ``bug_counts`` counts them.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ from splitbrain.errors import Definite, Undetermined
 from splitbrain.history.op import Op
 
 LOCK_WAIT_STEPS_MAX = 200
-"""How many steps a transaction waits for another's lock."""
+"""The maximum number of steps that a transaction waits for a lock."""
 
 
 @coroutine
@@ -45,7 +45,7 @@ def pause() -> Generator[None, None, None]:
 
 
 def interleave(clients: Iterable[Coroutine[Any, Any, None]], stream: Stream) -> None:
-    """Run all clients to their ends, one step of a random client at a time."""
+    """Run all clients to completion, one step of a random client at a time."""
     running = list(clients)
     while running:
         index = stream.randrange(len(running))
@@ -56,23 +56,23 @@ def interleave(clients: Iterable[Coroutine[Any, Any, None]], stream: Stream) -> 
 
 
 class Database:
-    """Versions, locks and the counter."""
+    """Holds the versions, the locks and the timestamp counter."""
 
     def __init__(
         self,
         stream: Stream,
         *,
-        sins: Iterable[str] = (),
-        sin_chance: float = 0.3,
+        bugs: Iterable[str] = (),
+        bug_chance: float = 0.3,
         unknown_chance: float = 0.0,
-        tell_versions: bool = True,
+        report_versions: bool = True,
     ) -> None:
         self.stream = stream
-        self.sins = frozenset(sins)
-        self.sin_chance = sin_chance
+        self.bugs = frozenset(bugs)
+        self.bug_chance = bug_chance
         self.unknown_chance = unknown_chance
-        self.tell_versions = tell_versions
-        self.sinned: Counter[str] = Counter()
+        self.report_versions = report_versions
+        self.bug_counts: Counter[str] = Counter()
         self.clock = 10
         self.records: dict[str, list[WriteRecord]] = {}
         self.locks: dict[str, Transaction] = {}
@@ -82,20 +82,20 @@ class Database:
         self.uncommitted: dict[str, Any] = {}
         self.group: list[Transaction] = []
 
-    def sin(self, name: str) -> bool:
-        """Whether to make this mistake now."""
-        if name not in self.sins or self.stream.random() >= self.sin_chance:
+    def bug(self, name: str) -> bool:
+        """Decide whether to trigger the named bug now."""
+        if name not in self.bugs or self.stream.random() >= self.bug_chance:
             return False
-        self.sinned[name] += 1
+        self.bug_counts[name] += 1
         return True
 
     def now(self) -> int:
-        """A fresh timestamp."""
+        """Return a new timestamp."""
         self.clock += 1
         return self.clock
 
     def read(self, key: str, at: int, *, past_locks: bool = False) -> tuple[Any, int]:
-        """The latest value committed at or before ``at``, and its commit timestamp."""
+        """Return the latest value committed at or before ``at``, and its commit timestamp."""
         for record in reversed(self.records.get(key, ())):
             if past_locks and self.has_lock(record):
                 continue
@@ -104,20 +104,20 @@ class Database:
         return None, 0
 
     def has_lock(self, record: WriteRecord) -> bool:
-        """Whether a lock still represents the record: nobody has resolved its async commit yet."""
+        """Return whether the record is still a lock, because its async commit is unresolved."""
         return (
             record.start_ts in self.unwritten_commits and record is self.records[record.key][-1]
         )
 
     def newest(self, key: str) -> int:
-        """The commit timestamp of the newest record of any kind."""
+        """Return the commit timestamp of the key's newest record of any kind."""
         return self.records[key][-1].commit_ts if self.records.get(key) else 0
 
     def open(self, node: str = "n1") -> Session:
         return Session(self, node)
 
     def settle(self) -> None:
-        """End a transaction whose client went away: commit it late, or roll it back."""
+        """Finish a transaction whose client has disappeared, by committing or rolling it back."""
         if self.orphans:
             orphan = self.orphans.pop(self.stream.randrange(len(self.orphans)))
             if self.stream.random() < 0.5 and not orphan.has_outdated_reads():
@@ -125,7 +125,7 @@ class Database:
             orphan.release()
 
     def dump(self, node: str) -> Dump:
-        """All records and locks."""
+        """Return all records and locks."""
         records = [record for key in sorted(self.records) for record in self.records[key]]
         locks = [
             LockRecord(key, "put", txn.foot.start_ts, txn.foot.primary or key, value=0)
@@ -140,7 +140,7 @@ class Database:
 
 
 class Session:
-    """The vocabulary ``txn``."""
+    """A session for the ``txn`` vocabulary."""
 
     def __init__(self, database: Database, node: str) -> None:
         self.database = database
@@ -156,9 +156,9 @@ class Session:
         database = self.database
         await pause()
         database.settle()
-        database.now()  # reserved for a group whose oldest member this transaction may be
+        database.now()  # reserved in case this transaction becomes the oldest member of a group
         start_ts = database.now()
-        if database.sin("old-start"):
+        if database.bug("old-start"):
             start_ts = max(1, start_ts - 1 - database.stream.randrange(12))
         footprint.start_ts = start_ts
         footprint.mode, footprint.isolation = options.mode, options.isolation
@@ -202,22 +202,22 @@ class Transaction:
 
     async def get(self, key: str) -> Any:
         database = self.database
-        if key in self.buffer and not database.sin("forgets-own"):
+        if key in self.buffer and not database.bug("forgets-own"):
             self._record_step("get", key, self.buffer[key])
             return self.buffer[key]
         await pause()
         at, step_ts = self._read_ts()
         read_ts = at
-        if database.sin("stale"):
+        if database.bug("stale"):
             read_ts = max(0, database.read(key, at)[1] - 1)
-        elif database.sin("future"):
+        elif database.bug("future"):
             read_ts = database.clock + 1
         is_read_committed = self.options.isolation == "read-committed"
         value, commit_ts = database.read(key, read_ts, past_locks=is_read_committed)
-        if key in database.uncommitted and database.sin("dirty"):
+        if key in database.uncommitted and database.bug("dirty"):
             value, commit_ts = database.uncommitted[key], 0
         self._record_step(
-            "get", key, value, step_ts, commit_ts if database.tell_versions else 0
+            "get", key, value, step_ts, commit_ts if database.report_versions else 0
         )
         return value
 
@@ -230,7 +230,7 @@ class Transaction:
             key: database.read(key, at, past_locks=is_read_committed)[0]
             for key in database.records
         }
-        if values and database.sin("scan-misses"):
+        if values and database.bug("scan-misses"):
             values.pop(database.stream.choice(sorted(values)))
         values |= self.buffer
         pairs = [
@@ -248,15 +248,15 @@ class Transaction:
             self._record_step("lock", key, self.buffer[key])
             return self.buffer[key]
         at = self.foot.for_update_ts[key]
-        is_stale = self.database.sin("stale-lock-read")
+        is_stale = self.database.bug("stale-lock-read")
         value, commit_ts = self.database.read(key, self.foot.start_ts if is_stale else at)
         self._record_step(
-            "lock", key, value, at, commit_ts if self.database.tell_versions else 0
+            "lock", key, value, at, commit_ts if self.database.report_versions else 0
         )
         return value
 
     def _read_ts(self) -> tuple[int, int]:
-        """The timestamp to read at, and the one that the step records."""
+        """Return the timestamp to read at, and the one to record in the step."""
         if self.options.isolation == "read-committed":
             at = self.database.now()
             return at, at
@@ -288,7 +288,7 @@ class Transaction:
 
     def _check_absent(self, key: str) -> None:
         exists = key in self.inserted and self.database.read(key, 1 << 60)[0] is not None
-        if exists and not self.database.sin("blind-insert"):
+        if exists and not self.database.bug("blind-insert"):
             raise Definite("already-exists")
 
     # --- locks ------------------------------------------------------------------------------------
@@ -296,7 +296,7 @@ class Transaction:
     async def _lock(self, key: str) -> None:
         database, start_ts = self.database, self.foot.start_ts
         if database.locks.get(key) is self:
-            if not database.sin("lock-taken-anew"):
+            if not database.bug("lock-reacquired"):
                 return
             del database.locks[key]
             for _ in range(12):
@@ -309,11 +309,11 @@ class Transaction:
         assert start_ts < self.foot.for_update_ts[key]
 
     async def _wait_for_lock(self, key: str) -> None:
-        """Wait until nobody else locks the key."""
+        """Wait until no other transaction holds a lock on the key."""
         database, start_ts = self.database, self.foot.start_ts
         for _ in range(LOCK_WAIT_STEPS_MAX):
             holder = database.locks.get(key)
-            if holder is None or holder is self or database.sin("locks-shared"):
+            if holder is None or holder is self or database.bug("locks-shared"):
                 database.waits_for.pop(start_ts, None)
                 return
             database.waits_for[start_ts] = holder.foot.start_ts
@@ -350,7 +350,7 @@ class Transaction:
         keys = sorted(self.buffer)
         if not keys and not self.foot.for_update_ts:
             return
-        # Members of a group cannot see which keys the others put into a range that they scanned.
+        # A group member cannot see the keys that other members insert into a range it scanned.
         has_scans = self.foot.isolation == "serializable" and any(
             step.kind == "scan" for step in self.foot.steps
         )
@@ -358,7 +358,7 @@ class Transaction:
         is_grouped = is_grouped and not has_scans
         if is_grouped and await _commit_together(self):
             return
-        early_ts = database.now() if database.sin("early-commit-ts") else 0
+        early_ts = database.now() if database.bug("early-commit-ts") else 0
         if early_ts:
             for _ in range(6):
                 await pause()
@@ -366,7 +366,7 @@ class Transaction:
         while not all(database.locks.get(key) in (None, self) for key in keys):
             for key in keys:
                 await self._wait_for_lock(key)
-            if "locks-shared" in database.sins:
+            if "locks-shared" in database.bugs:
                 break
         self._check_conflicts(keys)
         for key in keys:
@@ -376,23 +376,23 @@ class Transaction:
             await self._lose_client()
         self.foot.path = stream.choice(("2pc", "async"))
         commit_ts = early_ts or self._commit_ts(keys)
-        if database.sin("lost-ack"):
+        if database.bug("lost-ack"):
             self.foot.commit_ts = commit_ts
             return
         self.apply(commit_ts)
         self._keep_locks()
-        if database.sin("ghost"):
+        if database.bug("ghost"):
             self.foot.commit_ts = 0
             raise Definite("write-conflict")
 
     def _keep_locks(self) -> None:
-        """After an async commit, records replace the locks, unless the client goes away first."""
+        """Sometimes leave the locks of an async commit in place, as if the client had disappeared."""
         database = self.database
         if self.foot.path == "async" and database.stream.random() < database.unknown_chance:
             database.unwritten_commits[self.foot.start_ts] = self
 
     def _commit_ts(self, keys: list[str]) -> int:
-        """A timestamp of the counter, or one more than it gave: the next start may be equal to that."""
+        """Return a new timestamp or, for an async commit, one that the next start_ts may equal."""
         database = self.database
         newest = max(database.newest(key) for key in [*keys, *self.foot.for_update_ts])
         if self.foot.path == "async" and newest <= database.clock:
@@ -403,7 +403,7 @@ class Transaction:
                 return commit_ts
 
     async def _lose_client(self) -> None:
-        """The client goes away: its writes are committed or not, or will be later or never."""
+        """Simulate a lost client, whose writes are committed now, later or never."""
         kind = self.database.stream.choice(("before", "after", "locked", "late"))
         if kind in ("after", "locked"):
             self.apply(self._commit_ts(sorted(self.buffer)))
@@ -417,9 +417,9 @@ class Transaction:
 
     def _check_conflicts(self, keys: list[str]) -> None:
         database, foot = self.database, self.foot
-        if self.has_outdated_reads() and not database.sin("no-validation"):
+        if self.has_outdated_reads() and not database.bug("no-validation"):
             raise Definite("write-conflict")
-        if foot.mode == "pessimistic" or database.sin("no-conflict-check"):
+        if foot.mode == "pessimistic" or database.bug("no-conflict-check"):
             return
         if foot.isolation == "read-committed" and database.stream.random() < 0.5:
             return
@@ -428,7 +428,7 @@ class Transaction:
                 raise Definite("write-conflict")
 
     def has_outdated_reads(self) -> bool:
-        """Whether it is serializable, and something that it read has changed."""
+        """Return whether the transaction is serializable and something that it read has changed."""
         foot = self.foot
         return foot.isolation == "serializable" and (
             any(self.database.newest(key) > foot.read_ts for key in self.unlocked_reads())
@@ -440,7 +440,7 @@ class Transaction:
         )
 
     def _plain_reads(self) -> Iterator[tuple[Step, set[str]]]:
-        """Each plain read with the keys that the transaction had written before it."""
+        """Yield each plain read, with the keys that the transaction had written before it."""
         written_keys: set[str] = set()
         for step in self.foot.steps:
             if step.kind in ("get", "scan"):
@@ -449,7 +449,7 @@ class Transaction:
                 written_keys.add(step.key)
 
     def _has_phantoms(self, step: Step, written_keys: set[str]) -> bool:
-        """Whether a scanned range now has a key that the scan did not return."""
+        """Return whether a scanned range now contains a key that the scan did not return."""
         start, end, _ = step.key
         found_keys = {key for key, _ in step.value}
         return any(
@@ -459,7 +459,7 @@ class Transaction:
         )
 
     def unlocked_reads(self) -> list[str]:
-        """Keys that it read without a lock."""
+        """Return the keys that the transaction read without a lock."""
         return [
             key
             for step, written_keys in self._plain_reads()
@@ -472,14 +472,14 @@ class Transaction:
         database, foot = self.database, self.foot
         foot.commit_ts = commit_ts
         keys = sorted(self.buffer)
-        if len(keys) > 1 and database.sin("half"):
+        if len(keys) > 1 and database.bug("half"):
             keys = keys[1:]
         for key in keys:
             value = self.buffer[key]
             put_values = [
                 s.value for s in foot.steps if s.key == key and s.kind in ("put", "insert")
             ]
-            if len(put_values) > 1 and value is not None and database.sin("intermediate"):
+            if len(put_values) > 1 and value is not None and database.bug("intermediate"):
                 value = put_values[0]
             kind = "delete" if value is None else "put"
             record = WriteRecord(key, commit_ts, foot.record_ts, kind, value)  # type: ignore[arg-type]
@@ -488,7 +488,7 @@ class Transaction:
             self._add_record(WriteRecord(key, commit_ts, foot.start_ts, "lock"))
 
     def lock_of(self, record: WriteRecord) -> LockRecord:
-        """The lock that represents this record of an async commit until it is written."""
+        """Return the lock that stands in for an async commit's record until it is written."""
         primary, *others = sorted({*self.buffer, *self.foot.for_update_ts})
         return LockRecord(
             record.key,
@@ -513,7 +513,7 @@ class Transaction:
 
 
 class Recorder:
-    """Events as clients see them, in the order in which they happen."""
+    """Records the events that clients observe, in order."""
 
     def __init__(self) -> None:
         self.ops: list[Op] = []
@@ -528,11 +528,12 @@ class Recorder:
         )
 
 
-# --- group commit: members with disjoint keys become one transaction of the store -------------------
+# --- group commit: members with disjoint keys share one store transaction
+# ---------------------------
 
 
 async def _commit_together(txn: Transaction) -> bool:
-    """Commit with others that commit within a few steps; False if one of them has a common key."""
+    """Commit with others that arrive within a few steps. Return False if they share a key."""
     database = txn.database
     if any(_owned_keys(txn) & _owned_keys(other) for other in database.group):
         return False
@@ -549,7 +550,7 @@ async def _commit_together(txn: Transaction) -> bool:
 
 
 def _owned_keys(txn: Transaction) -> set[str]:
-    """Keys that nobody else may change until the commit; if it is serializable, also those read."""
+    """Return the keys that must not change before the commit: writes and serializable reads."""
     return {
         *txn.buffer,
         *(txn.unlocked_reads() if txn.foot.isolation == "serializable" else ()),
@@ -563,7 +564,7 @@ def _raise_verdict(txn: Transaction) -> bool:
 
 
 def _commit_group(members: list[Transaction]) -> None:
-    """Check and commit all members in one step, so nobody else runs in between."""
+    """Validate and commit all members atomically."""
     database = members[0].database
     group_ts = min(member.foot.start_ts for member in members) - 1
     for member in members:
@@ -580,7 +581,8 @@ def _commit_group(members: list[Transaction]) -> None:
         commit_ts = database.now()
         while commit_ts <= newest_ts:
             commit_ts = database.now()
-        if len(committing) > 1 and database.sin("torn-group"):  # one is told that it failed
+        # Report a failure to one member, although it commits.
+        if len(committing) > 1 and database.bug("torn-group"):
             committing[0].verdict = Definite("write-conflict")
         for member in committing:
             member.apply(commit_ts)
@@ -591,16 +593,16 @@ def _commit_group(members: list[Transaction]) -> None:
 
 
 def _member_conflict(member: Transaction, group_ts: int) -> Exception | None:
-    """A conflict since the group's start, which is before the member's."""
+    """Return a conflict that arose since the group's start, which precedes the member's."""
     database = member.database
     is_locked = any(database.locks.get(key) not in (None, member) for key in member.buffer)
     has_newer = any(database.newest(key) > group_ts for key in member.buffer)
-    if database.sin("no-conflict-check"):
+    if database.bug("no-conflict-check"):
         has_newer = False
     if (
         is_locked
         or has_newer
-        or (member.has_outdated_reads() and not database.sin("no-validation"))
+        or (member.has_outdated_reads() and not database.bug("no-validation"))
     ):
         return Definite("write-conflict")
     try:

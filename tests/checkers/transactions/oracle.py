@@ -1,4 +1,4 @@
-"""The definitions of the timestamp replay, in naive loops."""
+"""A naive reference implementation of the rules of the timestamp replay."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from splitbrain.history.history import freeze
 
 
 def commits_of(gathered: Gathered, lines: Timelines, key: str) -> list[tuple[int, int, Any]]:
-    """Everything committed on a key: (commit_ts, writer, value)."""
+    """Return (commit_ts, writer, value) for every commit of a key."""
     known_commits = [
         (commit_ts, number, gathered.transactions[number].writes[key])
         for number, commit_ts in lines.commits.items()
@@ -34,7 +34,7 @@ def latest(commits: list[tuple[int, int, Any]], at: int, *, before: bool = False
 
 
 def wrong_reads(gathered: Gathered, lines: Timelines) -> set[tuple[int, int, str]]:
-    """(transaction, step, key) of reads that returned a wrong version, explained or not."""
+    """Return (transaction, step, key) for each read of a wrong version, including open reads."""
     wrong = set()
     for txn in gathered.transactions:
         writes: dict[str, Any] = {}
@@ -86,7 +86,7 @@ def _is_right(
 
 
 def overlapping(gathered: Gathered, lines: Timelines) -> set[tuple[int, str]]:
-    """(later transaction, key) where an earlier commit lies inside the later transaction's interval."""
+    """Return (transaction, key) wherever another commit lies inside the transaction's interval."""
     overlaps = set()
     for a, first_ts in lines.commits.items():
         for b, second_ts in lines.commits.items():
@@ -113,7 +113,7 @@ def overlapping(gathered: Gathered, lines: Timelines) -> set[tuple[int, str]]:
 
 
 def unserializable(gathered: Gathered, lines: Timelines) -> set[int]:
-    """Serializable transactions whose reads had changed before they committed."""
+    """Return the serializable transactions whose reads changed before they committed."""
     numbers = set()
     for number, commit_ts in lines.commits.items():
         txn = gathered.transactions[number]
@@ -126,7 +126,7 @@ def unserializable(gathered: Gathered, lines: Timelines) -> set[int]:
             read_keys = (
                 [step.key] if step.kind == "get" and step.key not in written_keys else []
             )
-            if read_keys and step.value is None:  # like a scan that found nothing
+            if read_keys and step.value is None:  # treat it as an empty scan
                 step, read_keys = Step("scan", [step.key, f"{step.key}\0", 0], []), []
             if step.kind == "scan":
                 read_keys = [key for key, _ in step.value if key not in written_keys]
@@ -142,13 +142,13 @@ def unserializable(gathered: Gathered, lines: Timelines) -> set[int]:
 def _has_phantoms(
     gathered: Gathered, lines: Timelines, txn: Transaction, step: Any, written_keys: set[str]
 ) -> bool:
-    """Whether another transaction put a key into the scanned range that still exists at the commit."""
+    """Return whether another transaction added a key to the range that still exists at the commit."""
     start, end, _ = step.key
     commit_ts = lines.commits[txn.number]
     for key in {*lines.versions} - {key for key, _ in step.value} - written_keys:
         commits = commits_of(gathered, lines, key)
         if any(c[0] == commit_ts and c[1] != txn.number and c[2] is None for c in commits):
-            continue  # deleted at the same time, so perhaps before
+            continue  # deleted at the same timestamp, so possibly earlier
         earlier_commits = [c for c in commits if c[0] < commit_ts]
         changed_ts, writer, value = max(
             earlier_commits, default=(0, -1, None), key=lambda c: c[:2]
@@ -165,7 +165,7 @@ def _has_phantoms(
 
 
 def late_starts(gathered: Gathered, lines: Timelines) -> set[int]:
-    """Transactions that began after an acknowledged commit, with an older timestamp."""
+    """Return the transactions whose start_ts is older than an already acknowledged commit."""
     return {
         later.number
         for later in gathered.transactions

@@ -1,4 +1,4 @@
-"""White-box invariants: correct dumps keep them, and each kind of breach is reported by its name."""
+"""Correct dumps satisfy the white-box invariants, and each violation is reported by kind."""
 
 from __future__ import annotations
 
@@ -42,10 +42,12 @@ def put(key: str, value: Any) -> Step:
     return Step("put", key, value)
 
 
-def make_history(*feet: Footprint, parts: tuple[Part, ...] = (), kinds: str = "") -> History:
-    """A sequential history, and then a dump of each part, on nodes n1, n2 ..."""
+def make_history(
+    *footprints: Footprint, parts: tuple[Part, ...] = (), kinds: str = ""
+) -> History:
+    """Build a sequential history, followed by a dump of each part on nodes n1, n2 and so on."""
     ops: list[Op] = []
-    for number, footprint in enumerate(feet):
+    for number, footprint in enumerate(footprints):
         kind: Any = {"f": "fail", "i": "info"}.get(kinds[number : number + 1], "ok")
         ops.append(Op(process=number, type="invoke", f="txn"))
         ops.append(Op(process=number, type=kind, f="txn", ext=footprint.ext()))
@@ -65,19 +67,19 @@ def commit(key: str, start_ts: int, commit_ts: int, value: Any = 1) -> WriteReco
 
 
 TXN = foot(5, 9, put("a", 1), put("b", 1), primary="a", path="2pc")
-"""A transaction of two keys."""
+"""A transaction that writes two keys."""
 TXN_RECORDS = (commit("a", 5, 9), commit("b", 5, 9))
-"""The records that it leaves."""
+"""The records that ``TXN`` leaves."""
 
 
 @pytest.mark.parametrize("seed", range(60))
-def test_a_correct_database_keeps_all_invariants(seed: int) -> None:
+def test_a_correct_database_satisfies_all_invariants(seed: int) -> None:
     history, _ = play(recipe(seed, dump=True))
     result = check(history)
     assert result.verdict == VALID, result.summary
 
 
-def test_dumps_without_breaches_are_valid() -> None:
+def test_dumps_without_violations_are_valid() -> None:
     replica = part(*TXN_RECORDS, applied=7, resolved_ts=20)
     read = foot(10, 0, Step("get", "a", 1, 0, 9))
     with_times = msgspec.structs.replace(TXN, prewritten_ns=5, commit_asked_ns=6)
@@ -98,11 +100,11 @@ PESSIMISTIC = foot(
 BROKEN: dict[str, tuple[str, History]] = {
     "two locks": ("I1", make_history(parts=(part(locks=(lock("a", 5), lock("a", 6))),))),
     "commit before start": ("I2", make_history(parts=(part(commit("a", 9, 9)),))),
-    "one commit timestamp twice": (
+    "duplicate commit timestamp": (
         "I2",
         make_history(parts=(part(commit("a", 5, 9), commit("a", 6, 9)),)),
     ),
-    "a writer that saw no conflict": (
+    "a writer missed a conflict": (
         "I2",
         make_history(
             foot(5, 9, put("a", 1)),
@@ -110,14 +112,14 @@ BROKEN: dict[str, tuple[str, History]] = {
             parts=(part(commit("a", 5, 9), commit("a", 8, 12, 2)),),
         ),
     ),
-    "a lock that saw no conflict": (
+    "a lock missed a conflict": (
         "I2",
         make_history(
             msgspec.structs.replace(PESSIMISTIC, for_update_ts={"a": 8}),
             parts=(part(commit("a", 5, 9), commit("a", 6, 12, 2)),),
         ),
     ),
-    "a lock taken anew after a read under the first": (
+    "a lock was reacquired after a locking read": (
         "I2",
         make_history(
             msgspec.structs.replace(PESSIMISTIC, steps=[Step("lock", "a", 0, 8), put("a", 2)]),
@@ -128,7 +130,7 @@ BROKEN: dict[str, tuple[str, History]] = {
         "I3",
         make_history(parts=(part(commit("a", 5, 9), WriteRecord("a", 5, 5, "rollback")),)),
     ),
-    "a mark of a rollback": (
+    "an overlapped rollback flag": (
         "I3",
         make_history(
             parts=(
@@ -151,7 +153,7 @@ BROKEN: dict[str, tuple[str, History]] = {
         "I4",
         make_history(TXN, parts=(part(commit("a", 5, 9), commit("b", 5, 10)),)),
     ),
-    "a writer that saw no conflict, whose start was read at later": (
+    "a writer missed a conflict, and a later read used its start_ts": (
         "I2",
         make_history(
             foot(5, 9, put("a", 1)),
@@ -160,12 +162,12 @@ BROKEN: dict[str, tuple[str, History]] = {
             parts=(part(commit("a", 5, 9), commit("a", 8, 12, 2)),),
         ),
     ),
-    "secondary without primary, whose start was read at later": (
+    "secondary without primary, and a later read used its start_ts": (
         "I4",
         make_history(TXN, foot(5, 0, version=5), parts=(part(commit("b", 5, 9)),), kinds="io"),
     ),
     "a put without its value": ("I5", make_history(parts=(part(commit("a", 5, 9, None)),))),
-    "another value than was written": (
+    "the stored value differs from the written one": (
         "I5",
         make_history(TXN, parts=(part(commit("a", 5, 9, 7), TXN_RECORDS[1]),)),
     ),
@@ -177,7 +179,7 @@ BROKEN: dict[str, tuple[str, History]] = {
             kinds="i",
         ),
     ),
-    "another commit timestamp than was told": (
+    "the stored commit timestamp differs from the reported one": (
         "I4",
         make_history(TXN, parts=(part(commit("a", 5, 10), commit("b", 5, 10)),)),
     ),
@@ -196,16 +198,16 @@ BROKEN: dict[str, tuple[str, History]] = {
         "I7",
         make_history(msgspec.structs.replace(TXN, prewritten_ns=6000, commit_asked_ns=5000)),
     ),
-    "a timestamp that went back": ("I8", make_history(foot(8), foot(7))),
-    "a timestamp twice": ("I8", make_history(foot(8), foot(8))),
-    "acknowledged, and not there": ("I9", make_history(TXN, parts=(part(),))),
-    "async, and one key not there": (
+    "a timestamp went backward": ("I8", make_history(foot(8), foot(7))),
+    "a duplicate timestamp": ("I8", make_history(foot(8), foot(8))),
+    "an acknowledged commit is missing": ("I9", make_history(TXN, parts=(part(),))),
+    "one key of an async commit is missing": (
         "I9",
         make_history(
             msgspec.structs.replace(TXN, path="async"), parts=(part(commit("a", 5, 9)),)
         ),
     ),
-    "a lock after a pass that resolved": (
+    "a lock remains after resolution": (
         "I10",
         make_history(parts=(part(locks=(lock("a", 5),), resolved_ts=5),)),
     ),
@@ -222,35 +224,49 @@ BROKEN: dict[str, tuple[str, History]] = {
 
 
 REPLAY_KINDS = {
-    "one commit timestamp twice": "duplicate-commit-ts",
-    "a writer that saw no conflict": "write-overlap",
-    "a lock that saw no conflict": "write-overlap",
-    "a lock taken anew after a read under the first": "lost-update",
-    "a writer that saw no conflict, whose start was read at later": "write-overlap",
-    "async, and one key not there": "half-transaction",
-    "another value than was written": "garbage-read",
+    "duplicate commit timestamp": "duplicate-commit-ts",
+    "a writer missed a conflict": "write-overlap",
+    "a lock missed a conflict": "write-overlap",
+    "a lock was reacquired after a locking read": "lost-update",
+    "a writer missed a conflict, and a later read used its start_ts": "write-overlap",
+    "one key of an async commit is missing": "half-transaction",
+    "the stored value differs from the written one": "garbage-read",
     "a value that cannot be decoded": "garbage-read",
-    "another commit timestamp than was told": "commit-ts-mistold",
+    "the stored commit timestamp differs from the reported one": "commit-ts-mistold",
 }
-"""Breaches whose kind is that of the timestamp replay, not that of the invariant."""
+"""Violations that are reported with the timestamp replay's kind instead of the invariant's."""
 
 
 @pytest.mark.parametrize("what", BROKEN)
-def test_each_breach_has_its_kind(what: str) -> None:
+def test_each_violation_is_reported_with_its_kind(what: str) -> None:
     name, history = BROKEN[what]
     result = check(history)
     assert result.verdict == INVALID
     assert {anomaly.kind for anomaly in result.anomalies} == {
         REPLAY_KINDS.get(what, NAMES[name])
     }, result.anomalies
-    assert f"({name})" in result.summary
+    assert f"(invariant {name})" in result.summary
+    assert all(f"(invariant {name})" in anomaly.steps[-1].text for anomaly in result.anomalies)
 
 
-LAWFUL: dict[str, History] = {
+def evidence(result: Result) -> list[tuple[int, str]]:
+    return [(step.op, step.text) for step in result.anomalies[0].steps]
+
+
+def test_the_evidence_for_an_invariant_has_the_events_the_violation_and_the_rule() -> None:
+    assert evidence(check(make_history(TXN, parts=(part(),)))) == [
+        (1, "process 0's txn (start_ts 5) committed at timestamp 9"),
+        (3, "the records on n1 were dumped"),
+        (-1, "the acknowledged commit at timestamp 9 is missing on n1"),
+        (-1, "an up-to-date replica must have every acknowledged commit (invariant I9)"),
+    ]
+
+
+PERMITTED: dict[str, History] = {
     "shared locks": make_history(
         parts=(part(locks=(lock("a", 5, "shared"), lock("a", 6, "shared"))),)
     ),
-    "a start at another's commit": make_history(
+    "a start_ts equals another commit_ts": make_history(
         foot(5, 9, put("a", 1)),
         foot(9, 12, put("a", 2)),
         parts=(part(commit("a", 5, 9), commit("a", 9, 12, 2)),),
@@ -258,7 +274,7 @@ LAWFUL: dict[str, History] = {
     "a pessimistic transaction's start may overlap": make_history(
         PESSIMISTIC, parts=(part(commit("a", 5, 9), commit("a", 6, 12, 2)),)
     ),
-    "read committed looks for no conflict": make_history(
+    "read committed does not check for conflicts": make_history(
         foot(8, 12, put("a", 2), isolation="read-committed"),
         parts=(part(commit("a", 5, 9), commit("a", 8, 12, 2)),),
     ),
@@ -269,7 +285,7 @@ LAWFUL: dict[str, History] = {
         msgspec.structs.replace(TXN, path="async"),
         parts=(part(commit("b", 5, 9), locks=(lock("a", 5, async_commit=True),)),),
     ),
-    "a primary's region dumped before": make_history(
+    "the primary's region was dumped first": make_history(
         TXN,
         parts=(
             part(locks=(lock("a", 5),), end="b"),
@@ -278,22 +294,22 @@ LAWFUL: dict[str, History] = {
         kinds="i",
     ),
     "collected": make_history(TXN, parts=(part(safe_point=9),)),
-    "a replica behind": make_history(
+    "a lagging replica": make_history(
         TXN, parts=(part(*TXN_RECORDS, applied=3), part(applied=2, fresh=False))
     ),
-    "collected on one": make_history(
+    "collected on only one replica": make_history(
         parts=(part(*TXN_RECORDS, applied=3, safe_point=4), part(applied=3, safe_point=9))
     ),
     "an idle lock": make_history(parts=(part(locks=(lock("a", 5),)),)),
-    "an old version asked for": make_history(
+    "a read of an old version": make_history(
         foot(10, 0), foot(5, 0, Step("get", "a", None), version=5)
     ),
 }
 
 
-@pytest.mark.parametrize("what", LAWFUL)
-def test_lawful_histories_are_valid(what: str) -> None:
-    assert check(LAWFUL[what]).verdict == VALID
+@pytest.mark.parametrize("what", PERMITTED)
+def test_permitted_states_are_valid(what: str) -> None:
+    assert check(PERMITTED[what]).verdict == VALID
 
 
 # --- dumps as evidence for the replay ---------------------------------------------------------------
@@ -303,7 +319,7 @@ def replay(history: History) -> Result:
     return TimestampChecker().check(history, {}, Budget(20))
 
 
-def test_a_dump_shows_when_a_transaction_of_unknown_outcome_committed() -> None:
+def test_a_dump_resolves_a_transaction_with_an_unknown_outcome() -> None:
     unsure = foot(5, 0, put("a", 1))
     late = foot(12, 0, Step("get", "a", 1))
     early = foot(8, 0, Step("get", "a", 1))
@@ -327,12 +343,12 @@ def test_no_commit_timestamp_explains_a_write_that_is_seen_and_then_missed() -> 
     assert (result.verdict, result.reason) == (UNKNOWN, "no-evidence")
     earlier = foot(11, 0, Step("get", "b", None))
     assert replay(make_history(unsure, seeing, earlier, kinds="ioo")).verdict == VALID
-    # The dump has the region of its other key, and no record of it.
+    # The dump covers the transaction's other key, and has no record of the transaction.
     with_dump = make_history(unsure, seeing, parts=(part(start="b"),), kinds="io")
     assert replay(with_dump).verdict == UNKNOWN
 
 
-def test_async_locks_on_all_keys_are_a_commit_without_any_record() -> None:
+def test_async_locks_on_all_keys_count_as_a_commit() -> None:
     unsure = foot(5, 0, put("a", 1), put("b", 2), primary="a")
     first = lock("a", 5, async_commit=True, min_commit_ts=8, secondaries=("b",))
     second = lock("b", 5, primary="a", async_commit=True, min_commit_ts=9, value=2)
@@ -348,14 +364,14 @@ def test_async_locks_on_all_keys_are_a_commit_without_any_record() -> None:
         INVALID,
         INVALID,
     ]
-    # Without the primary's lock it is not committed; if no dump has the primary, it may have been.
+    # Without a lock on the primary it is not committed, unless no dump covers the primary.
     assert verdict(late, part(locks=(second,))) == INVALID
     assert verdict(late, part(locks=(second,), start="b")) == VALID
     without_secondaries = msgspec.structs.replace(first, secondaries=None)
     assert verdict(late, part(locks=(without_secondaries, second))) == VALID
 
 
-def test_a_read_shows_when_a_transaction_of_unknown_outcome_committed() -> None:
+def test_a_read_resolves_a_transaction_with_an_unknown_outcome() -> None:
     unsure = foot(5, 0, put("a", 1), put("b", 2))
     seen = foot(12, 0, Step("get", "a", 1, 0, 9))
     missed = foot(11, 0, Step("get", "b", None))
@@ -364,7 +380,49 @@ def test_a_read_shows_when_a_transaction_of_unknown_outcome_committed() -> None:
     assert {anomaly.kind for anomaly in result.anomalies} == {"stale-read"}
 
 
-def test_ghost_and_foreign_commits_in_a_dump() -> None:
+def test_the_evidence_for_a_fractured_read_has_the_write_and_the_read() -> None:
+    reader = foot(12, 0, Step("get", "a", 1), Step("get", "b", None))
+    assert evidence(replay(make_history(TXN, reader))) == [
+        (1, "process 0 wrote 1 to key b in a transaction that committed at timestamp 9"),
+        (3, "process 1 read key b as nil at timestamp 12"),
+        (
+            -1,
+            (
+                "the read had to return 1 (committed at timestamp 9), as the reader did see that "
+                "transaction's write to key a"
+            ),
+        ),
+    ]
+
+
+def test_the_evidence_for_a_lost_update_has_both_transactions() -> None:
+    first = foot(5, 9, put("a", 1))
+    second = foot(8, 12, Step("get", "a", None), put("a", 2))
+    ops = [Op(process=process, type="invoke", f="txn") for process in (0, 1)]
+    ops += [
+        Op(process=process, type="ok", f="txn", ext=footprint.ext())
+        for process, footprint in enumerate((first, second))
+    ]
+    assert evidence(replay(History(ops))) == [
+        (2, "process 0 ran T1 (start_ts 5), which wrote key a, then committed at timestamp 9"),
+        (
+            3,
+            (
+                "process 1 ran T2 (start_ts 8), which read and wrote key a, then committed at "
+                "timestamp 12"
+            ),
+        ),
+        (
+            -1,
+            (
+                "T1 committed between T2's conflict check at timestamp 8 and T2's commit, so T2 had "
+                "to abort"
+            ),
+        ),
+    ]
+
+
+def test_ghost_and_foreign_commits_in_a_dump_are_reported() -> None:
     ghost = replay(
         make_history(foot(5, 0, put("a", 1)), parts=(part(commit("a", 5, 9)),), kinds="f")
     )
@@ -396,7 +454,7 @@ def test_malformed_evidence_is_a_request_error() -> None:
                 checker.check(history, {}, Budget(5))
 
 
-def test_a_serializable_transaction_may_leave_locks_where_it_only_read() -> None:
+def test_a_serializable_transaction_may_leave_lock_records_on_keys_it_only_read() -> None:
     serializable = foot(
         5, 9, Step("get", "a", None), put("b", 1), isolation="serializable", primary="b"
     )
@@ -408,8 +466,8 @@ def test_a_serializable_transaction_may_leave_locks_where_it_only_read() -> None
     assert check(history).verdict == VALID
 
 
-def test_a_scan_that_returns_an_own_write_reads_no_version_of_that_key() -> None:
-    """Its lock of x is later than the other's commit, so it need not have seen that commit."""
+def test_a_scan_of_an_own_write_is_not_a_read_of_that_key() -> None:
+    """The transaction locked x after the other's commit, so it did not have to see that commit."""
     other = foot(11, 12, Step("delete", "x"), primary="x")
     own_write, scan = put("x", 1), Step("scan", ["a", "z", 0], [["x", 1]])
     options = {"mode": "pessimistic", "isolation": "serializable", "for_update_ts": {"x": 13}}
@@ -421,7 +479,7 @@ def test_a_scan_that_returns_an_own_write_reads_no_version_of_that_key() -> None
     assert replay(History([*invocations, *completions])).verdict == VALID
 
 
-def test_an_insert_after_a_delete_of_unknown_outcome_shows_that_it_committed() -> None:
+def test_an_insert_proves_that_an_indeterminate_delete_committed() -> None:
     writer = foot(5, 9, put("a", 1))
     unsure = foot(12, 0, Step("delete", "a"))
     insert = foot(20, 25, Step("insert", "a", 2))
@@ -430,17 +488,18 @@ def test_an_insert_after_a_delete_of_unknown_outcome_shows_that_it_committed() -
     assert [anomaly.kind for anomaly in refuted.anomalies] == ["insert-over-value"]
 
 
-# --- garbage collection: missing versions prove nothing, archived ones do ---------------------------
+# --- garbage collection: archived versions are evidence, missing ones are not
+# -----------------------
 
 UNKNOWN_WRITER = foot(10, 0, put("a", 5), put("b", 5))
-"""A transaction of unknown outcome, which committed at 14."""
+"""A transaction with an unknown outcome, which actually committed at 14."""
 LATER_WRITER = foot(30, 34, put("a", 6))
 REMAINING_COMMITS = (commit("a", 30, 34, 6), commit("b", 10, 14, 5))
 ARCHIVED_COMMITS = (commit("a", 10, 14, 5), commit("b", 10, 14, 5))
 
 
 def replay_verdict(seen: Any, dump: Part) -> str:
-    """The verdict if a reader between both writers saw ``seen`` in the first key, after collection."""
+    """Return the verdict for a read of key a between the two writers, after garbage collection."""
     reader = foot(20, 0, Step("get", "a", seen))
     history = make_history(UNKNOWN_WRITER, reader, LATER_WRITER, parts=(dump,), kinds="i")
     assert check(history).verdict == VALID
@@ -463,16 +522,16 @@ def test_the_archive_replaces_collected_versions(seen: Any, archive: Any, verdic
     )
 
 
-def test_a_collected_key_alone_refutes_nothing() -> None:
-    """Its other key was collected, too: without an archive only the reader shows that it committed."""
+def test_a_garbage_collected_version_does_not_refute_a_commit() -> None:
+    """Both keys were collected, so without an archive only the read shows the commit."""
     without_archive = part(commit("a", 30, 34, 6), safe_point=40)
     assert replay_verdict(5, without_archive) == VALID
     with_archive = part(commit("a", 30, 34, 6), safe_point=40, archive=ARCHIVED_COMMITS)
     assert replay_verdict(5, with_archive) == VALID
 
 
-def test_an_archive_has_every_collected_version() -> None:
-    """The archive has no version of the transaction of unknown outcome, so it did not commit."""
+def test_a_version_missing_from_the_archive_was_never_committed() -> None:
+    """The archive has no version from the indeterminate transaction, so it did not commit."""
     reader = foot(20, 0, Step("get", "a", 5))
     dump = part(commit("a", 30, 34, 6), safe_point=40, archive=())
     history = make_history(UNKNOWN_WRITER, reader, LATER_WRITER, parts=(dump,), kinds="i")

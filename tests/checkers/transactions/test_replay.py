@@ -1,4 +1,4 @@
-"""The timestamp replay: correct histories are valid, sins are found, and it agrees with its oracle."""
+"""The timestamp replay accepts correct histories, finds injected bugs and matches its oracle."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.compose import result_problems
 from splitbrain.checkers.transactions.evidence import dumps_of
 from splitbrain.checkers.transactions.order import late_starts, overlaps, overtaken
-from splitbrain.checkers.transactions.reads import judge_reads
+from splitbrain.checkers.transactions.reads import check_reads
 from splitbrain.checkers.transactions.timelines import Timelines
 from splitbrain.checkers.transactions.timestamps import TimestampChecker
 from splitbrain.checkers.transactions.transactions import gather
@@ -21,7 +21,7 @@ from splitbrain.history.op import Op
 from . import oracle
 from .histories import play, recipe
 
-SINS = {
+BUGS = {
     "no-conflict-check": {"lost-update", "write-overlap"},
     "stale": {"stale-read", "fractured-read", "lost-write", "half-transaction"},
     "future": {"future-read"},
@@ -35,40 +35,43 @@ SINS = {
     "ghost": {"ghost-commit", "failed-write-visible"},
     "lost-ack": {"lost-write", "stale-read", "half-transaction", "fractured-read"},
     "locks-shared": {"lost-update", "write-overlap", "stale-read"},
-    "lock-taken-anew": {"lost-update"},
+    "lock-reacquired": {"lost-update"},
     "intermediate": {"intermediate-read"},
     "blind-insert": {"insert-over-value"},
     "forgets-own": {"internal"},
     "torn-group": {"ghost-commit", "failed-write-visible"},
 }
-"""The kinds of anomalies as which each sin may be reported."""
+"""The anomaly kinds that each bug may be reported as."""
 
 
 BUSY = {"processes": 5, "transactions": 9, "keys": 3, "unknown": 0.0}
-RECIPE_BY_SIN = {
+RECIPE_BY_BUG = {
     "no-validation": {**BUSY, "kinds": ("serializable",)},
     "stale-lock-read": {**BUSY, "kinds": ("locking", "mixed")},
     "locks-shared": {**BUSY, "kinds": ("locking", "mixed")},
-    "lock-taken-anew": {**BUSY, "kinds": ("locking",)},
+    "lock-reacquired": {**BUSY, "kinds": ("locking",)},
     "no-conflict-check": {**BUSY, "kinds": ("snapshot", "serializable")},
     "half": BUSY,
     "torn-group": {"kinds": ("snapshot", "serializable"), "grouped": 1.0, "keys": 5},
 }
-"""Parameters that make a sin show."""
+"""Parameters that make each bug likely to occur."""
 
 
 def check(history: History) -> Result:
     result = TimestampChecker().check(history, {}, Budget(20))
     assert not result_problems(result, history)
+    for anomaly in result.anomalies:
+        assert anomaly.steps[-1].op == -1, anomaly
+        assert {step.op for step in anomaly.steps} <= {-1, *anomaly.ops}, anomaly
     return result
 
 
-def compare(seed: int, sins: tuple[str, ...], **fixed: object) -> Result:
-    """The checker's result, after comparing it with the oracle's."""
-    history, database = play(recipe(seed, sins=sins, **fixed))
+def compare(seed: int, bugs: tuple[str, ...], **fixed: object) -> Result:
+    """Return the checker's result, after verifying it against the oracle."""
+    history, database = play(recipe(seed, bugs=bugs, **fixed))
     gathered = gather(history)
     lines = Timelines(gathered, dumps_of(history))
-    if not sins:
+    if not bugs:
         true_commits = {
             record.start_ts: record.commit_ts
             for records in database.records.values()
@@ -76,7 +79,7 @@ def compare(seed: int, sins: tuple[str, ...], **fixed: object) -> Result:
         }
         for number, commit_ts in lines.commits.items():
             assert true_commits[gathered.transactions[number].foot.record_ts] == commit_ts
-    reads = judge_reads(gathered, lines)
+    reads = check_reads(gathered, lines)
     reported = {(bad.reader, bad.step, bad.key) for bad in reads.bad}
     expected = oracle.wrong_reads(gathered, lines)
     assert reported <= expected
@@ -110,14 +113,14 @@ def test_a_correct_database_is_never_invalid_in_100_000_histories(part: int) -> 
 
 
 @pytest.mark.parametrize("seed", [27737, 34024, 82445, 92618, 98312])
-def test_a_key_deleted_at_the_commit_timestamp_is_no_phantom(
+def test_a_key_deleted_at_the_commit_timestamp_is_not_a_phantom(
     seed: int,
 ) -> None:
     assert compare(seed, ()).verdict != INVALID
 
 
-def test_deleting_an_absent_key_does_not_outdate_its_read() -> None:
-    """Another transaction deletes the absent key between the read and the commit, or writes it."""
+def test_deleting_an_absent_key_does_not_invalidate_a_read_of_it() -> None:
+    """Between the read and the commit, another transaction deletes or writes the absent key."""
 
     def verdict(change: str, value: int | None) -> str:
         reader = [["get", "k", None, 0, 0], ["put", "other", 1, 0, 0]]
@@ -156,7 +159,7 @@ def check_never_invalid(seeds: range) -> None:
     assert verdicts == {VALID, UNKNOWN}
 
 
-def test_reads_mostly_show_when_a_transaction_of_unknown_outcome_committed() -> None:
+def test_reads_resolve_most_transactions_with_an_unknown_outcome() -> None:
     """There are no dumps, and each value is written once."""
     resolved = undecided = 0
     for seed in range(200):
@@ -168,18 +171,18 @@ def test_reads_mostly_show_when_a_transaction_of_unknown_outcome_committed() -> 
     assert undecided * 5 < resolved
 
 
-@pytest.mark.parametrize("sin", SINS)
-def test_each_sin_is_found_by_name(sin: str) -> None:
+@pytest.mark.parametrize("bug", BUGS)
+def test_each_bug_is_reported_with_an_expected_kind(bug: str) -> None:
     found: Counter[str] = Counter()
     for seed in range(50):
-        result = compare(seed, (sin,), **RECIPE_BY_SIN.get(sin, {}))
+        result = compare(seed, (bug,), **RECIPE_BY_BUG.get(bug, {}))
         found.update({anomaly.kind for anomaly in result.anomalies})
-        if seed >= 15 and found.keys() & SINS[sin]:
+        if seed >= 15 and found.keys() & BUGS[bug]:
             return
     raise AssertionError(found)
 
 
-KIND_BY_SIN = {
+KIND_BY_BUG = {
     "stale": "stale-read",
     "stale-lock-read": "stale-read",
     "future": "future-read",
@@ -189,30 +192,31 @@ KIND_BY_SIN = {
     "intermediate": "intermediate-read",
     "forgets-own": "internal",
 }
-"""The kind of wrong reads that each sin causes, where values identify their writers."""
-READ_KINDS = {*KIND_BY_SIN.values(), "aborted-read", "failed-write-visible", "garbage-read"}
+"""The kind of wrong read that each bug causes, if values identify their writers."""
+READ_KINDS = {*KIND_BY_BUG.values(), "aborted-read", "failed-write-visible", "garbage-read"}
 
 
-@pytest.mark.parametrize("sin", KIND_BY_SIN)
-def test_a_wrong_read_has_the_kind_of_its_cause(sin: str) -> None:
+@pytest.mark.parametrize("bug", KIND_BY_BUG)
+def test_a_wrong_read_has_the_kind_of_its_cause(bug: str) -> None:
     found: Counter[str] = Counter()
     for seed in range(30):
         history, _ = play(
             recipe(
                 seed,
-                sins=(sin,),
-                **{**RECIPE_BY_SIN.get(sin, {}), "unique": True, "dump": True},
+                bugs=(bug,),
+                **{**RECIPE_BY_BUG.get(bug, {}), "unique": True, "dump": True},
             )
         )
         found.update(a.kind for a in check(history).anomalies if a.kind in READ_KINDS)
-    assert found[KIND_BY_SIN[sin]] > 0.9 * found.total(), found
+    assert found[KIND_BY_BUG[bug]] > 0.9 * found.total(), found
 
 
-# --- what levels allow -----------------------------------------------------------------------------
+# --- anomalies that the levels allow
+# ---------------------------------------------------------------
 
 
 def allowed_kinds(*kinds: str) -> Counter[str]:
-    """In how many of 30 busy histories each allowed anomaly occurred; none is invalid."""
+    """Count how many of 30 busy histories contain each allowed anomaly. None may be invalid."""
     counts: Counter[str] = Counter()
     for seed in range(30):
         history, _ = play(recipe(seed, **{**BUSY, "kinds": kinds}))
@@ -226,6 +230,6 @@ def test_a_pessimistic_transaction_that_reads_without_locking_may_lose_an_update
     assert allowed_kinds("mixed")["lost-update"] > 2
 
 
-def test_write_skew_is_lawful_between_snapshots_only() -> None:
+def test_write_skew_is_allowed_only_under_snapshot_isolation() -> None:
     assert allowed_kinds("snapshot")["write-skew"] > 2
     assert not allowed_kinds("serializable")

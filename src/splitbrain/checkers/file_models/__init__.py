@@ -1,6 +1,7 @@
-"""Models that apply the checkers of workloads to history files.
+"""Models that apply the workload checkers to history files.
 
-A run's checker trusts its history, and gets its parameters from the run.  A file model stands in front
-of it: it validates every operation, translates the forms that Jepsen and Maelstrom write, and takes
-the parameters from options or infers them.  ``base`` has what they share.
+In a run, a checker trusts the history and takes its parameters from the run. A file model wraps
+such a checker for histories from other sources. It validates every operation, translates the
+formats of Jepsen and Maelstrom, and takes the parameters from options or infers them. ``base``
+contains the shared code.
 """

@@ -1,9 +1,10 @@
-"""``bank`` for files.
+"""The ``bank`` model for history files.
 
     {:type :invoke, :f :transfer, :value {:from 0, :to 1, :amount 5}}
     {:type :ok, :f :read, :value {0 95, 1 5}}       older tests: [95 5]
 
-As in Jepsen, a read may omit an account, which then counts as empty: some tests delete such accounts.
+As in Jepsen, an account that a read omits has a balance of 0, because some tests delete empty
+accounts.
 """
 
 from __future__ import annotations
@@ -19,8 +20,8 @@ from splitbrain.checkers.file_models.base import (
     allows,
     bad_value,
     is_integer,
+    is_integral,
     is_name,
-    is_whole_number,
     require_no_argument,
     require_no_result,
     unless_unobserved,
@@ -35,14 +36,14 @@ _ACCOUNTS_MAX: Final = 1_000_000
 
 
 class Bank(FileModel):
-    """Transfers between accounts never change the total of all balances.
+    """Transfers between accounts never change the total balance.
 
     Args:
-        accounts: their number (they are numbered from 0), or their names; None: inferred.
-        total: the sum of all balances; None: inferred.
-        initial: the initial balances, instead of ``accounts`` and ``total``.
+        accounts: the number of accounts (numbered from 0) or their names; inferred if None.
+        total: the sum of all balances; inferred if None.
+        initial: the initial balances, as an alternative to ``accounts`` and ``total``.
         negative_balances: whether a balance may be negative.
-        level: the isolation level; one that allows lost updates also allows a wrong total.
+        level: the isolation level. A level that allows lost updates also allows a wrong total.
     """
 
     noun = "a bank"
@@ -58,18 +59,22 @@ class Bank(FileModel):
     ) -> None:
         self._accounts = None if accounts is None else _account_names(accounts)
         if total is not None and not is_integer(total):
-            raise RequestError(f"--total must be an integer, not {excerpt(total)}")
+            raise RequestError(
+                f"invalid value {excerpt(total)} for --total: expected an integer"
+            )
         self._total = total
         if initial is not None:
             if accounts is not None or total is not None:
                 raise RequestError(
-                    "--initial replaces --accounts and --total; remove one of them"
+                    "--initial cannot be combined with --accounts or --total, because it "
+                    "determines both"
                 )
             balances = balances_of(initial) if _are_balances(initial) else {}
             if not balances or None in balances.values():
                 raise RequestError(
-                    '--initial must be the balances of a bank, such as {"0": 100, "1": 0} or '
-                    f"[100, 0], not {excerpt(initial)}"
+                    f"invalid value {excerpt(initial)} for --initial: "
+                    "expected the balance of each account, "
+                    'such as {"0": 100, "1": 0} or [100, 0]'
                 )
             self._accounts, self._total = frozenset(balances), sum(balances.values())
         self._negative = negative_balances
@@ -85,12 +90,16 @@ class Bank(FileModel):
         if not (
             isinstance(value, Mapping)
             and value.keys() == {"from", "to", "amount"}
-            and is_whole_number(value["amount"])
+            and is_integral(value["amount"])
             and all(is_name(value[side]) for side in ("from", "to"))
         ):
-            raise bad_value(invoke, "a map of two accounts, from and to, and an integer amount")
+            raise bad_value(
+                invoke, "a map with the accounts from and to, and an integer amount"
+            )
         if self._accounts is not None and not self._accounts.issuperset(_accounts_of(invoke)):
-            raise bad_value(invoke, f"two of the bank's {len(self._accounts)} accounts")
+            raise bad_value(
+                invoke, f"a transfer between two of the bank's {len(self._accounts)} accounts"
+            )
         require_no_result(invoke, ok)
 
     def _check(self, history: History, context: Context) -> Result:
@@ -103,27 +112,27 @@ class Bank(FileModel):
             )
             context.notes.append(
                 f"inferred {len(accounts)} accounts from the first read and the transfers; "
-                "--accounts sets them"
+                "use --accounts to specify them"
             )
         if total is None and any(reads):
             totals = Counter(sum(filter(None, read.values())) for read in reads if read)
-            # Lost updates make the total drift, so the first read counts unless it is an outlier.
+            # Lost updates make the total drift, so use the first read unless a majority disagrees.
             majority = (value for value, count in totals.items() if 2 * count > len(reads))
             total = next(majority, next(iter(totals)))
             context.notes.append(
-                f"inferred a total of {total} from {totals[total]} of {len(reads)} reads; a total "
-                "that is wrong in every read is only detected with --total"
+                f"inferred a total of {total} from {totals[total]} of {len(reads)} reads; "
+                "use --total to detect a total that is wrong in every read"
             )
         if any(read and not accounts <= read.keys() for read in reads):
             context.notes.append(
-                "some reads omit accounts, which count as having a balance of 0"
+                "accounts that a read omits are assumed to have a balance of 0"
             )
         result = BankChecker.of_accounts(
             accounts, total or 0, negative=self._negative, lawful=self._allows_lost_updates
         ).check(history, {}, context.budget)
         if any(anomaly.kind == "negative-balance" for anomaly in result.anomalies):
             context.notes.append(
-                "negative balances are anomalies unless --negative-balances is given"
+                "negative balances count as anomalies; use --negative-balances to allow them"
             )
         return unless_unobserved(result, sum(map(bool, reads)), "no read returned any balance")
 
@@ -138,8 +147,8 @@ def _account_names(accounts: str | Sequence[Any]) -> frozenset[str]:
         names = [name.strip().removeprefix(":") for name in accounts.split(",")]
     if not all(names) or len(set(names)) < max(2, len(names)):
         raise RequestError(
-            f"--accounts must be a number from 2 to {_ACCOUNTS_MAX:,}, or distinct names separated "
-            f"by commas, not {excerpt(accounts)}"
+            f"invalid value {excerpt(accounts)} for --accounts: expected an integer from 2 "
+            f"to {_ACCOUNTS_MAX:,}, or distinct names separated by commas"
         )
     return frozenset(names)
 
@@ -149,9 +158,12 @@ def _accounts_of(transfer: Op) -> tuple[str, str]:
 
 
 def _are_balances(value: Any) -> bool:
-    """Whether a value is a map or list of balances; a balance of nil is an anomaly, not an error."""
+    """Return whether a value is a map or list of balances.
+
+    A nil balance is accepted, so that the checker can report it as an anomaly.
+    """
     balances = list(value.values()) if isinstance(value, Mapping) else value
-    return isinstance(balances, list) and all(b is None or is_whole_number(b) for b in balances)
+    return isinstance(balances, list) and all(b is None or is_integral(b) for b in balances)
 
 
 FILE_MODELS = {"bank": Bank}

@@ -1,4 +1,4 @@
-"""What all file models share: the validation of operations, notes, and one object for each key."""
+"""The base class of file models, which validates operations and checks each key separately."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from splitbrain.history.history import UNPAIRED_EVENTS, History, freeze
 from splitbrain.history.op import NEMESIS, Op
 
 _HARNESS_FUNCTIONS: Final = ("dump", "replicas")
-"""Operations with which a run inspects the stores; only the run's own checkers can use them."""
+"""Operations that a run uses to inspect the stores. Only the checkers of a run can use them."""
 _NOTES_MAX: Final = 10
 
 
@@ -35,7 +35,7 @@ class Context:
     """The state of one check.
 
     Attributes:
-        notes: what was inferred or assumed, for the user.
+        notes: messages for the user about what was inferred or assumed.
     """
 
     def __init__(self, history: History, budget: Budget) -> None:
@@ -45,19 +45,22 @@ class Context:
 
     @cached_property
     def last_fault_ns(self) -> int:
-        """When the last fault ended.  Jepsen's faults have arbitrary names, so any event counts."""
+        """The time at which the last fault ended.
+
+        Jepsen's faults have arbitrary names, so any nemesis event is taken into account.
+        """
         events = (op for op in self._history.nemesis_ops() if op.f not in UNPAIRED_EVENTS)
         return max([healed_ns(self._history), *(op.time_ns for op in events)])
 
 
 class FileModel:
-    """A checker of history files.
+    """A checker for history files.
 
     Attributes:
-        noun: the object, for messages.
-        has_structured_values: values may look like ``[key value]``, or mix numbers and text, without
-            being a mistake; the heuristics for those are skipped.
-        handles_keys: ``_check`` gets all keys at once instead of one at a time.
+        noun: the name of the data type in messages, such as "a bank".
+        has_structured_values: valid values may look like ``[key value]`` or mix numbers and
+            strings, so the heuristics that detect those mistakes are skipped.
+        handles_keys: ``_check`` receives the whole history instead of one key at a time.
     """
 
     noun: ClassVar[str]
@@ -66,10 +69,10 @@ class FileModel:
     handles_keys: ClassVar[bool] = False
 
     def check(self, history: History, options: Mapping[str, Any], budget: Budget) -> Result:
-        """Check a history; the notes are in ``assumed``.
+        """Check a history, and return the notes in the result's ``assumed``.
 
         Raises:
-            BadOperation: an operation does not have a form that the model knows.
+            BadOperation: an operation is not in a format that the model supports.
         """
         context = Context(history, budget)
         skipped = Counter[str]()
@@ -85,13 +88,17 @@ class FileModel:
                 and end.key is not None
                 and freeze(end.key) != freeze(invoke.key)
             ):
-                raise bad_value(end, f"the key of its invocation, {excerpt(invoke.key)}", "key")
+                raise bad_value(
+                    end, f"the same key as in the invocation, {excerpt(invoke.key)}", "key"
+                )
             has_keys |= invoke.key is not None
             self._validate(invoke, end if end is not None and end.type == "ok" else None)
         if skipped:
             history = history.filter(lambda op: op.process == NEMESIS or op.f not in skipped)
             names = " and ".join(skipped)
-            context.notes.append(f"the harness's own operations ({names}) are not checked")
+            context.notes.append(
+                f"the test harness's internal operations ({names}) are not checked"
+            )
         history = with_replaced(history, self._translate(history))
         if has_keys and not self.handles_keys:
             parts = history.by_key().items()
@@ -104,11 +111,14 @@ class FileModel:
         return msgspec.structs.replace(result, assumed=tuple(notes))
 
     def _validate(self, invoke: Op, ok: Op | None) -> None:
-        """Raise BadOperation for a malformed operation; ``ok`` is its completion if it succeeded."""
+        """Raise BadOperation if an operation is malformed.
+
+        ``ok`` is the completion if the operation succeeded, and None otherwise.
+        """
         raise NotImplementedError
 
     def _translate(self, history: History) -> Mapping[int, Op]:
-        """The events that the run's checker needs in another form, by index."""
+        """Return replacements, by index, for events that the checker needs in another format."""
         return {}
 
     def _check(self, history: History, context: Context) -> Result:
@@ -116,11 +126,11 @@ class FileModel:
 
 
 def _merge(results: Mapping[Any, Result], context: Context) -> Result:
-    """One result for all keys.  Keys that were never observed only count if all of them are."""
+    """Merge the results of all keys, ignoring unobserved keys unless no key was observed."""
     observed = {key: part for key, part in results.items() if part.reason != "vacuous"}
     if observed and len(observed) < len(results):
         context.notes.append(
-            f"nothing could be checked for {len(results) - len(observed)} of {len(results)} keys"
+            f"{len(results) - len(observed)} of {len(results)} keys had no results to check"
         )
     results = observed or results
     verdict = worst(part.verdict for part in results.values())
@@ -136,64 +146,72 @@ def _merge(results: Mapping[Any, Result], context: Context) -> Result:
     listed = tuple(anomalies[:LISTED_MAX])
     summary = key_prefix(key) + decider.summary
     if verdict == VALID and len(results) > 1:
-        summary = f"no anomaly in any of {len(results)} keys"
+        summary = f"no anomaly was found on any of the {len(results)} keys"
     stats = {"keys": len(results), **total_stats(count, len(listed))}
     return msgspec.structs.replace(decider, summary=summary, anomalies=listed, stats=stats)
 
 
 def bad_value(op: Op, expected: str, field: str = "value") -> BadOperation:
-    """The error for a field of an event that is not what the model expects."""
+    """Return the error for an event with an invalid field."""
     event = "invocation" if op.type == "invoke" else f"{op.type} completion"
     found = getattr(op, field) if field in ("key", "value") else (op.ext or {}).get(field)
     return BadOperation(
-        op, f"field {field}: the {event} of {op.f} must have {expected}, not {excerpt(found)}"
+        op, f"invalid {field} {excerpt(found)} in the {event} of {op.f}: expected {expected}"
     )
 
 
 def require_no_argument(invoke: Op, ok: Op | None) -> None:
-    """Reject an argument of a function that has none.  Some tools copy the result there."""
+    """Reject an argument to a function that takes none.
+
+    A copy of the result is accepted, because some tools write it into the invocation.
+    """
     if invoke.value is not None and (ok is None or freeze(ok.value) != freeze(invoke.value)):
         error = bad_value(invoke, "nil")
         if is_pair(invoke.value):
-            raise BadOperation(invoke, f"{error.problem}; for [key value], give --independent")
+            raise BadOperation(
+                invoke,
+                f"{error.problem}. If the values are [key value] pairs, use --independent",
+            )
         raise error
 
 
 def require_no_result(invoke: Op, ok: Op | None) -> None:
-    """Reject a result of a function that has none; it may repeat the argument, or be true."""
+    """Reject a result from a function that returns none, except for true or the argument."""
     if ok is None or ok.value is None or ok.value is True:
         return
     if freeze(ok.value) != freeze(invoke.value):
-        error = bad_value(ok, f"the value of its invocation ({excerpt(invoke.value)}) or nil")
+        error = bad_value(
+            ok, f"nil or the same value as in the invocation, {excerpt(invoke.value)}"
+        )
         if ok.value is False:
-            raise BadOperation(ok, f"{error.problem}; record a rejected {ok.f} with type fail")
+            raise BadOperation(ok, f"{error.problem}. Record a rejected {ok.f} with type fail")
         raise error
 
 
 def is_integer(value: Any) -> TypeGuard[int]:
-    """Whether a value is an integer; booleans are not."""
+    """Return whether a value is an integer and not a boolean."""
     return type(value) is int
 
 
 def is_name(value: Any) -> bool:
-    """Whether a value can name a key or an account: an integer or text."""
+    """Return whether a value can name a key or an account, which takes an integer or a string."""
     return type(value) in (int, str)
 
 
-def is_whole_number(value: Any) -> bool:
-    """Whether a value is an integer, or a number such as 5.0 that is exactly one."""
+def is_integral(value: Any) -> bool:
+    """Return whether a value is an integer, or a float such as 5.0 that equals one."""
     return is_integer(value) or (
         type(value) is float and value.is_integer() and abs(value) < 2**53
     )
 
 
 def is_pair(value: Any) -> TypeGuard[Sequence[Any]]:
-    """Whether a value is a list of two elements."""
+    """Return whether a value is a list of two elements."""
     return isinstance(value, list | tuple) and len(value) == 2
 
 
 def has_flag(name: str, invoke: Op, end: Op | None) -> bool:
-    """Whether an event of an operation has an extra field such as ``final?`` that is true."""
+    """Return whether an extra field such as ``final?`` is true in either event of an operation."""
     for op in (invoke, end):
         value = None if op is None or op.ext is None else op.ext.get(name)
         if op is not None and value is not None and not isinstance(value, bool):
@@ -204,16 +222,18 @@ def has_flag(name: str, invoke: Op, end: Op | None) -> bool:
 
 
 def unless_unobserved(result: Result, observations: int, problem: str) -> Result:
-    """Unknown instead of valid if no operation observed the state."""
+    """Turn a valid result into an unknown one if no operation observed the state."""
     if observations or result.verdict != VALID:
         return result
     return unknown("vacuous", problem, stats=result.stats, kernel=result.kernel)
 
 
 def allows(level: str | None, forbidding_level: str) -> bool:
-    """Whether a level allows what ``forbidding_level`` is the weakest to forbid; None allows nothing.
+    """Return whether ``level`` allows an anomaly that ``forbidding_level`` and above forbid.
+
+    A ``level`` of None allows no anomalies.
 
     Raises:
-        UnknownName: there is no such level.
+        UnknownName: the level does not exist.
     """
     return level is not None and forbidding_level not in weaker(level_of(level))

@@ -1,7 +1,8 @@
-"""``write-skew``, ``snapshot-reads``, ``versioned`` and ``monotonic`` for files.
+"""The ``write-skew``, ``snapshot-reads``, ``versioned`` and ``monotonic`` models for history files.
 
-These have the form that a run records, which their checkers describe.  Each checks one invariant; a
-note names what else is in the history, because a run checks that with timestamps and stored records.
+The files must be in the format that a run records, which each checker documents. Each model checks
+a single invariant, and adds a note about the operations that it ignores. A run checks those
+operations with timestamps and stored records.
 """
 
 from __future__ import annotations
@@ -28,28 +29,28 @@ from splitbrain.history.op import Op
 
 def _require_plain_key(invoke: Op) -> None:
     if invoke.key is not None and not is_name(invoke.key):
-        raise bad_value(invoke, "an integer or text", "key")
+        raise bad_value(invoke, "an integer or a string", "key")
 
 
 class _ReadInvariant(FileModel):
-    """An invariant that each read must satisfy by itself."""
+    """An invariant that is checked for each read in isolation."""
 
     handles_keys = True
     _checker: Checker
 
     def _check(self, history: History, context: Context) -> Result:
         context.notes.append(
-            "reads are only checked for the invariant, not compared with writes"
+            "reads are checked only against the invariant, not against the writes"
         )
         result = self._checker.check(history, {}, context.budget)
         return unless_unobserved(result, result.stats["reads"], "no read succeeded")
 
 
 class WriteSkew(_ReadInvariant):
-    """No read shows both members of a pair switched off.
+    """No read finds both members of a pair switched off.
 
     Args:
-        level: the isolation level; those below serializable allow write skew.
+        level: the isolation level. Levels below serializable allow write skew.
     """
 
     noun = "write-skew"
@@ -61,19 +62,19 @@ class WriteSkew(_ReadInvariant):
     def _validate(self, invoke: Op, ok: Op | None) -> None:
         if invoke.f != "read":
             if not is_integer(invoke.value) or invoke.value not in (0, 1):
-                raise bad_value(invoke, "a member of the pair, 0 or 1")
+                raise bad_value(invoke, "0 or 1, to select a member of the pair")
             require_no_result(invoke, ok)
             return
         require_no_argument(invoke, ok)
         if ok and not (is_pair(ok.value) and all(isinstance(on, bool) for on in ok.value)):
-            raise bad_value(ok, "two booleans")
+            raise bad_value(ok, "a list of two booleans")
 
 
 class SnapshotReads(_ReadInvariant):
     """Keys that are written together have equal values in every read.
 
     Args:
-        level: the isolation level; those below read-atomic allow reads of several snapshots.
+        level: the isolation level. Levels below read-atomic allow a read to mix snapshots.
     """
 
     noun = "snapshot-reads"
@@ -92,7 +93,7 @@ class SnapshotReads(_ReadInvariant):
         if ok and not (
             passes and all(isinstance(values, list) and values for values in passes)
         ):
-            raise bad_value(ok, "a list of passes, each a list with the value of every key")
+            raise bad_value(ok, "a list of passes, each of which lists the value of every key")
 
 
 class Versioned(FileModel):
@@ -117,14 +118,16 @@ class Versioned(FileModel):
     def _check(self, history: History, context: Context) -> Result:
         context.notes.append("only read-at operations are checked, and only against each other")
         result = VersionedChecker().check(history, {}, context.budget)
-        return unless_unobserved(result, result.stats["reads"], "no read-at succeeded")
+        return unless_unobserved(
+            result, result.stats["reads"], "no read-at operation succeeded"
+        )
 
 
 class Monotonic(FileModel):
-    """The results of increments ascend with real time and with commit timestamps.
+    """The results of increments increase in real-time order and in commit timestamp order.
 
     Args:
-        level: the isolation level; one that allows lost updates also allows other orders.
+        level: the isolation level. A level that allows lost updates also allows other orders.
     """
 
     noun = "monotonic"
@@ -146,9 +149,13 @@ class Monotonic(FileModel):
 
     def _check(self, history: History, context: Context) -> Result:
         if any(op.type == "invoke" and op.f != "inc" for op in history):
-            context.notes.append("only inc operations are checked, not read or timestamp")
+            context.notes.append(
+                "only inc operations are checked; read and timestamp operations are ignored"
+            )
         result = self._checker.check(history, {}, context.budget)
-        return unless_unobserved(result, result.stats["increments"], "no inc succeeded")
+        return unless_unobserved(
+            result, result.stats["increments"], "no inc operation succeeded"
+        )
 
 
 FILE_MODELS = {

@@ -1,14 +1,15 @@
-"""``kafka`` for files.
+"""The ``kafka`` model for history files.
 
-Jepsen and Maelstrom record lists of micro-operations, and a poll may return several logs:
+Jepsen and Maelstrom record lists of micro-operations, and one poll may cover several logs:
 
     {:type :ok, :f :assign, :value ["a" "b"], :seek-to-beginning? true}
     {:type :ok, :f :send, :value [[:send "a" [4 17]]]}          invoked as [[:send "a" 17]]
     {:type :ok, :f :poll, :value [[:poll {"a" [[3 16] [4 17]]}]]}
 
-They do not record where a poll started.  A consumer continues after the last message that it polled, so
-the start is known until it is assigned again, subscribes, crashes, or a poll does not succeed.
-``checkers.log`` describes the form that a run records.
+They do not record the offset at which a poll started, so it is inferred: a consumer continues after
+the last message that it polled. The offset becomes unknown when the consumer is reassigned,
+subscribes or crashes, or when a poll does not succeed. ``checkers.log`` describes the format that a
+run records.
 """
 
 from __future__ import annotations
@@ -44,7 +45,7 @@ _KINDS: Final = {"send": ("send",), "poll": ("poll",), "txn": ("send", "poll")}
 
 
 class Kafka(FileModel):
-    """Each message of a log has its own offset, and no consumer skips one or goes back."""
+    """Each message in a log has a unique offset, and no consumer skips messages or goes back."""
 
     noun = "kafka"
     functions = (*_DATA_FUNCTIONS, *_CONSUMER_FUNCTIONS, "read", "crash", _DEBUG)
@@ -68,9 +69,7 @@ class Kafka(FileModel):
         invocations = [invoke for invoke, _ in history.invocations()]
         for invoke in invocations:
             if (invoke.key is None) != (invocations[0].key is None):
-                raise bad_value(
-                    invoke, "a key if and only if the first operation has one", "key"
-                )
+                raise bad_value(invoke, "a key in either all operations or none", "key")
         has_keys = bool(invocations) and invocations[0].key is not None
         logs = logs_of_run(history) if has_keys else _logs_of_jepsen(history, context)
         for log in logs.values():
@@ -80,7 +79,7 @@ class Kafka(FileModel):
 
 
 def _is_record(value: Any) -> bool:
-    """Whether a value is [offset, message]."""
+    """Return whether a value is an [offset, message] pair."""
     return is_pair(value) and is_integer(value[0]) and value[0] >= 0
 
 
@@ -149,7 +148,7 @@ def _are_polled_logs(value: Any) -> bool:
 def _logs_of_jepsen(history: History, context: Context) -> dict[Any, Log]:
     logs: dict[Any, Log] = defaultdict(Log)
     positions: dict[int, dict[str, int]] = defaultdict(dict)
-    """For each process and log, the offset at which its next poll starts, if that is known."""
+    """The offset at which the next poll starts, by process and log, where it is known."""
     subscribers: set[int] = set()
     for invoke, end in history.invocations():
         process, is_ok = invoke.process, end is not None and end.type == "ok"
@@ -172,7 +171,8 @@ def _logs_of_jepsen(history: History, context: Context) -> dict[Any, Log]:
     functions = {op.f for op in history}
     if "subscribe" in functions:
         context.notes.append(
-            "subscribed consumers can be rebalanced, so they may skip or repeat messages between polls"
+            "subscribed consumers are allowed to skip or repeat messages between polls, "
+            "because they can be rebalanced"
         )
     if "txn" in functions:
         context.notes.append("dependency cycles between transactions are not checked")
@@ -182,7 +182,10 @@ def _logs_of_jepsen(history: History, context: Context) -> dict[Any, Log]:
 def _add_micros(
     invoke: Op, end: Op | None, logs: Mapping[Any, Log], position: dict[str, int] | None
 ) -> None:
-    """Add an operation's sends and polls; the keys of maps are text, so all keys become text."""
+    """Add the sends and polls of an operation to ``logs``.
+
+    All keys are converted to strings, because polls return them as the string keys of a map.
+    """
     results = end.value if end is not None and isinstance(end.value, list) else []
     for number, request in enumerate(invoke.value):
         result = results[number] if number < len(results) else None
@@ -207,8 +210,8 @@ def _require_distinct_messages(log: Log) -> None:
         if send.message in messages:
             raise BadOperation(
                 send.invoke,
-                f"field value: the message {excerpt(send.message)} is sent to the same log twice, "
-                "so a duplicate could not be detected; send each message once",
+                f"the message {excerpt(send.message)} is sent to the same log twice. Send "
+                "each message only once, so that duplicates can be detected",
             )
         messages.add(send.message)
 

@@ -1,11 +1,12 @@
-"""``long-fork`` for files.
+"""The ``long-fork`` model for history files.
 
-Jepsen records transactions, and the keys that one of them reads are a group:
+Jepsen records transactions. The keys that one transaction reads form a group:
 
     {:type :ok, :f :write, :value [[:w 5 1]]}
     {:type :ok, :f :read, :value [[:r 5 1] [:r 4 nil]]}
 
-A run records the group as the key, a write as the member's number, and a read as [[member, value] ...].
+A run records the group as the operation's key. The value of a write is the number of the member,
+and the value of a read is [[member, value] ...].
 """
 
 from __future__ import annotations
@@ -36,11 +37,11 @@ from splitbrain.history.op import Op
 
 
 class LongFork(FileModel):
-    """No two reads see two writes in opposite orders.
+    """No two reads observe two writes in opposite orders.
 
     Args:
-        group_size: the number of keys in each read; None: inferred.
-        level: the isolation level; those that do not imply ``prefix`` allow long forks.
+        group_size: the number of keys in each read; inferred if None.
+        level: the isolation level. Levels that do not imply ``prefix`` allow long forks.
     """
 
     noun = "long-fork"
@@ -64,7 +65,9 @@ class LongFork(FileModel):
                     ok, "[[:r key value] ...] or [[key value] ...] with distinct keys"
                 )
         else:
-            raise bad_value(invoke, "one write, [[:w key value]], or reads, [[:r key nil] ...]")
+            raise bad_value(
+                invoke, "either one write, [[:w key value]], or only reads, [[:r key nil] ...]"
+            )
 
     def _check(self, history: History, context: Context) -> Result:
         operations = [
@@ -83,8 +86,8 @@ class LongFork(FileModel):
                 if values.setdefault(name, freeze(new_value)) != freeze(new_value):
                     raise BadOperation(
                         invoke,
-                        f"field value: key {excerpt(member)} is written with a second value; "
-                        "long-fork needs one value for each key, so use --txn rw-register",
+                        f"key {excerpt(member)} is written with two different values, but "
+                        "long-fork requires one value per key. Use --txn rw-register instead",
                     )
             elif value is not None:
                 name = (freeze(invoke.key), value[0][0])
@@ -98,7 +101,7 @@ class LongFork(FileModel):
         return unless_unobserved(result, result.stats["reads"], "no read succeeded")
 
     def _groups(self, reads: Sequence[tuple[Any, Any, Op]], context: Context) -> dict[Any, Any]:
-        """The name of the group of each key that was read."""
+        """Return the group name of each key that was read."""
         members_of: dict[Any, frozenset[Any]] = {}
         groups: dict[Any, Any] = {}
         for key, pairs, end in reads:
@@ -106,7 +109,7 @@ class LongFork(FileModel):
                 continue
             members = frozenset(member for member, _ in pairs)
             if self._group_size is not None and len(members) != self._group_size:
-                raise bad_value(end, f"{self._group_size} keys, as --group-size says")
+                raise bad_value(end, f"{self._group_size} keys, as specified by --group-size")
             for member in members:
                 if members_of.setdefault((freeze(key), member), members) != members:
                     raise bad_value(
@@ -122,7 +125,8 @@ class LongFork(FileModel):
         if self._group_size is None and keys_with_groups:
             sizes = " or ".join(map(str, sorted({len(keys) for _, keys in keys_with_groups})))
             context.notes.append(
-                f"inferred groups of {sizes} keys from the reads; --group-size requires a size"
+                f"inferred groups of {sizes} keys from the reads; use --group-size to "
+                "require a size"
             )
         return groups
 
@@ -136,7 +140,10 @@ def _are_distinct_pairs(value: Any) -> bool:
 
 
 def _micros(value: Any, kind: str) -> list[list[Any]] | None:
-    """[key, value] of each micro-operation; None unless all are of that kind and have distinct keys."""
+    """Return the [key, value] pair of each micro-operation.
+
+    Return None unless all micro-operations are of the given kind and have distinct keys.
+    """
     if not isinstance(value, list) or not all(
         isinstance(m, list) and m[:1] == [kind] for m in value
     ):
@@ -159,15 +166,17 @@ def _validate_transaction(invoke: Op, ok: Op | None) -> None:
         return
     requests = _micros(invoke.value, "r")
     if invoke.f == "write" or (requests is None and invoke.value is not None):
-        raise bad_value(invoke, "one write, [[:w key value]], or reads of distinct keys")
+        raise bad_value(
+            invoke, "either one write, [[:w key value]], or only reads of distinct keys"
+        )
     if ok is not None:
         results = _micros(ok.value, "r")
         if results is None or (requests and dict(requests).keys() != dict(results).keys()):
-            raise bad_value(ok, "[:r key value] for each key of its invocation")
+            raise bad_value(ok, "[:r key value] for each key in the invocation")
 
 
 def _in_run_form(invoke: Op, end: Op | None) -> tuple[str, Any]:
-    """The function, and the argument of a write or the result of a read (None if it has none)."""
+    """Return the function name, and a write's argument or a read's result (None if unknown)."""
     ok = end if end is not None and end.type == "ok" else None
     if not _is_transaction(invoke, ok):
         return invoke.f, invoke.value if invoke.f == "write" else ok and ok.value

@@ -1,6 +1,6 @@
-"""``echo`` and ``unique-ids`` for files: models that only compare replies.
+"""The ``echo`` and ``unique-ids`` models for history files, which only compare responses.
 
-Maelstrom records the whole body of an echo's reply:
+Maelstrom records the whole body of the response to an echo:
 
     {:type :ok, :f :echo, :value {:type "echo_ok", :echo "Please echo 35", :in_reply_to 1}}
 """
@@ -26,7 +26,7 @@ from splitbrain.history.op import Op
 
 
 class Echo(FileModel):
-    """Every reply equals its request."""
+    """Every response equals its request."""
 
     noun = "echo"
     functions = ("echo",)
@@ -52,7 +52,7 @@ class Echo(FileModel):
 
 
 class UniqueIds(FileModel):
-    """No id was returned twice."""
+    """No ID is returned twice."""
 
     noun = "unique-ids"
     functions = ("generate",)
@@ -60,7 +60,7 @@ class UniqueIds(FileModel):
     def _validate(self, invoke: Op, ok: Op | None) -> None:
         require_no_argument(invoke, ok)
         if ok is not None and (ok.value is None or isinstance(ok.value, bool)):
-            raise bad_value(ok, "the generated id")
+            raise bad_value(ok, "the generated ID")
 
     def _check(self, history: History, context: Context) -> Result:
         return UniqueIdsChecker().check(history, {}, context.budget)

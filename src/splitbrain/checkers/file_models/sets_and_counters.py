@@ -1,10 +1,10 @@
-"""File models of sets (``set``, ``set-full``, ``g-set``, ``broadcast``) and replicated counters.
+"""File models for sets (``set``, ``set-full``, ``g-set``, ``broadcast``) and replicated counters.
 
     {:type :invoke, :f :add, :value 3}         Maelstrom's broadcast: :f :broadcast
     {:type :ok, :f :read, :value #{1 3}}
     {:type :ok, :f :read, :value 17, :final? true}
 
-The checkers of sets are imported when they are needed, because they load numpy.
+The set checkers are imported lazily, because they load numpy.
 """
 
 from __future__ import annotations
@@ -21,8 +21,8 @@ from splitbrain.checkers.file_models.base import (
     FileModel,
     bad_value,
     has_flag,
+    is_integral,
     is_pair,
-    is_whole_number,
     require_no_argument,
     require_no_result,
 )
@@ -33,42 +33,45 @@ from splitbrain.history.history import UNPAIRED_EVENTS, History
 from splitbrain.history.op import Op
 
 DEFAULT_WAIT_S: Final = 10.0
-"""The default of a run's ``converge-seconds``, and Maelstrom's wait before its final reads."""
+"""The default for ``converge-seconds``. Maelstrom also waits this long before its final reads."""
 
 
 def final_reads(history: History, wait_s: float | None, context: Context) -> FinalReads | None:
-    """The final reads, with a note; None if the history has all that the run's checker needs.
+    """Select the final reads, which must include every acknowledged add, and add a note.
 
-    Final reads must show every acknowledged add.  They are:
+    Return None if the history has enough information for the checker to select them as it does in a
+    run. Otherwise, the first rule that applies is used:
 
-    1. Reads marked ``:final?``, as Maelstrom writes them, unless a waiting time is given.
-    2. In a history with times, those that began the waiting time after the last add and the last fault.
-    3. In a history without times, each client's last read if it began after the last add.
+    1. Reads marked ``:final?``, as Maelstrom writes them, are final unless ``wait_s`` is given.
+    2. In a history with times, a final read begins at least ``wait_s`` after the last add and the
+       last fault.
+    3. In a history without times, each client's last read is final if it began after the last add.
 
     Raises:
-        RequestError: a waiting time is given for a history without times.
+        RequestError: ``wait_s`` is given for a history without times.
     """
     operations = list(history.invocations())
     marked = [(invoke, end) for invoke, end in operations if _is_marked(invoke, end)]
     if marked and wait_s is None:
         reads = [invoke for invoke, end in marked if end is not None and end.type == "ok"]
         context.notes.append(
-            f"the reads marked :final? are final; {len(reads)} of {len(marked)} succeeded"
+            f"reads marked :final? are treated as final reads; {len(reads)} of {len(marked)} "
+            "succeeded"
         )
         return FinalReads(frozenset(read.index for read in reads), settled=True)
     has_times = all(op.time_ns >= 0 for op in history)
     if wait_s and not has_times:
         raise RequestError(
-            f"--converge-seconds {wait_s:g} needs the time of every event, which the history does "
-            "not have; remove the option"
+            f"--converge-seconds {wait_s:g} requires a time for every event, but the history "
+            "has events without one. Remove the option"
         )
     wait = DEFAULT_WAIT_S if wait_s is None else wait_s
-    remedy = "--converge-seconds sets that time"
+    remedy = "use --converge-seconds to change this delay"
     has_nodes = all(invoke.node and invoke.key is None for invoke, _ in operations)
     if has_times and has_nodes and all(map(_is_known_to_runs, history.nemesis_ops())):
         context.notes.append(
-            f"each node's last read is final; it must show what was added {wait:g} s earlier, "
-            f"not counting faults; {remedy}"
+            f"each node's last read must include everything added at least {wait:g} s "
+            f"earlier, not counting time under faults; {remedy}"
         )
         return None
     succeeded = [(invoke, end) for invoke, end in operations if end and end.type == "ok"]
@@ -83,8 +86,8 @@ def final_reads(history: History, wait_s: float | None, context: Context) -> Fin
         active = {process for process, end in last_ends.items() if end and end.type == "ok"}
         final = _last_of_each(read for read in reads if read.process in active)
         context.notes.append(
-            "the history has no times and no :final? marks, so each client's last read after the "
-            f"last add is taken as final ({len(final)} reads)"
+            "the history has no times and no :final? marks, so each client's last read "
+            f"after the last add is treated as final ({len(final)} reads)"
         )
         return FinalReads(final, settled=True)
     quiet_ns = max([context.last_fault_ns, *(end.time_ns for end in add_ends)])
@@ -94,19 +97,19 @@ def final_reads(history: History, wait_s: float | None, context: Context) -> Fin
     condition = f"at least {wait:g} s after the last add and the last fault"
     if final:
         context.notes.append(
-            f"of {len(_last_of_each(reads))} clients' last reads, {len(final)} are final because they "
-            f"began {condition}; {remedy}"
+            f"the last reads of {len(final)} of {len(_last_of_each(reads))} clients are "
+            f"treated as final, because they began {condition}; {remedy}"
         )
         return FinalReads(final, settled=True)
     context.notes.append(
-        f"no read began {condition}, so an incomplete last read is not an anomaly; {remedy}, and "
-        "--converge-seconds 0 makes each client's last read final"
+        f"no read began {condition}, so an incomplete last read is not an anomaly; {remedy} "
+        "(0 treats each client's last read as final)"
     )
     return FinalReads(_last_of_each(reads), settled=False)
 
 
 def _is_known_to_runs(event: Op) -> bool:
-    """Whether the run's checker understands this event of the nemesis."""
+    """Return whether this is a nemesis event of the kind that a run records."""
     return event.f.startswith(("start-", "stop-", "heal-all")) or event.f in UNPAIRED_EVENTS
 
 
@@ -117,7 +120,7 @@ def _is_marked(invoke: Op, end: Op | None) -> bool:
 
 
 def _last_of_each(reads: Iterable[Op]) -> frozenset[int]:
-    """The last read of each node, or of each process if the node is unknown."""
+    """Return the last read of each node, or of each process if the node is unknown."""
     return frozenset({read.node or read.process: read.index for read in reads}.values())
 
 
@@ -129,7 +132,7 @@ class _Set(FileModel):
         if invoke.f != "read":
             require_no_result(invoke, ok)
             return
-        # [key nil] only remains if the user has given --no-independent.
+        # A value of [key nil] gets this far only if the user passed --no-independent.
         if not (is_pair(invoke.value) and invoke.value[1] is None) and invoke.value != []:
             require_no_argument(invoke, ok)
         if ok is not None and ok.value is not None and not isinstance(ok.value, list | tuple):
@@ -138,14 +141,14 @@ class _Set(FileModel):
 
 def _note_nil_reads(history: History, context: Context) -> None:
     if any(end.value is None for _, end in acknowledged(history, "read")):
-        context.notes.append("a read that returned nil counts as a read of the empty set")
+        context.notes.append("a read that returned nil is treated as a read of the empty set")
 
 
 class SetFull(_Set):
-    """No element of a set is lost, duplicated or invented; Jepsen's set-full.
+    """No element of a set is lost, duplicated or fabricated (Jepsen's set-full).
 
     Args:
-        linearizable: whether a stale element is an anomaly.
+        linearizable: whether a stale read is an anomaly.
     """
 
     handles_keys = True
@@ -163,10 +166,10 @@ class SetFull(_Set):
 
 
 class GrowOnlySet(_Set):
-    """Elements added at any node are in every node's final read.
+    """Every node's final read includes the elements added at all nodes.
 
     Args:
-        converge_seconds: the time that replicas have to catch up; see ``final_reads``.
+        converge_seconds: how long replicas may take to converge; see ``final_reads``.
     """
 
     def __init__(self, converge_seconds: float | None = None) -> None:
@@ -184,7 +187,7 @@ class GrowOnlySet(_Set):
 
 
 class Broadcast(GrowOnlySet):
-    """Messages sent to any node are in every node's final read."""
+    """Every node's final read includes the messages sent to all nodes."""
 
     noun = "a broadcast"
     functions = ("broadcast", "add", "read")
@@ -195,10 +198,10 @@ class Broadcast(GrowOnlySet):
 
 
 class PnCounter(FileModel):
-    """Every node's final read is the sum of all adds, which may be negative.
+    """Every node's final read equals the sum of all adds, which may be negative.
 
     Args:
-        converge_seconds: the time that replicas have to catch up; see ``final_reads``.
+        converge_seconds: how long replicas may take to converge; see ``final_reads``.
     """
 
     noun = "a counter"
@@ -209,19 +212,19 @@ class PnCounter(FileModel):
 
     def _validate(self, invoke: Op, ok: Op | None) -> None:
         if invoke.f == "add":
-            if not is_whole_number(invoke.value):
+            if not is_integral(invoke.value):
                 raise bad_value(invoke, "an integer")
             require_no_result(invoke, ok)
             return
         require_no_argument(invoke, ok)
-        if ok is not None and not is_whole_number(ok.value):
+        if ok is not None and not is_integral(ok.value):
             raise bad_value(ok, "an integer")
 
     def _translate(self, history: History) -> Mapping[int, Op]:
         return {
             op.index: msgspec.structs.replace(op, value=int(op.value))
             for op in history
-            if type(op.value) is float and is_whole_number(op.value)
+            if type(op.value) is float and is_integral(op.value)
         }
 
     def _check(self, history: History, context: Context) -> Result:
@@ -233,12 +236,14 @@ class PnCounter(FileModel):
 
 
 class GCounter(PnCounter):
-    """Every node's final read is the sum of all adds, none of which is negative."""
+    """Every node's final read equals the sum of all adds, which must not be negative."""
 
     def _validate(self, invoke: Op, ok: Op | None) -> None:
         super()._validate(invoke, ok)
         if invoke.f == "add" and invoke.value < 0:
-            raise bad_value(invoke, "0 or more (--model pn-counter allows negative adds)")
+            raise bad_value(
+                invoke, "a non-negative integer (use --model pn-counter to allow negative adds)"
+            )
 
 
 FILE_MODELS = {

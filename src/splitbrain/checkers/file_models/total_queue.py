@@ -1,12 +1,12 @@
-"""``total-queue`` for files: every acknowledged element comes out, and nothing else does.
+"""The ``total-queue`` model for history files.
 
     {:type :invoke, :f :enqueue, :value 3}
     {:type :ok, :f :dequeue, :value 3}         {:type :fail, :f :dequeue, :error :empty}
     {:type :ok, :f :drain, :value [4 5]}
 
-The run's checker needs distinct elements, so each enqueue of a repeated element gets a number, and each
-dequeue is matched with one of them.  An element is only lost if the queue was emptied after its
-enqueue: by a drain, or by a last dequeue that found nothing.
+The queue checker requires distinct elements. Repeated enqueues of an element are therefore
+numbered, and each dequeue is matched with one of the copies. An element counts as lost only if the
+queue was emptied after it was enqueued, either by a drain or by a final dequeue that found nothing.
 """
 
 from __future__ import annotations
@@ -36,13 +36,13 @@ from splitbrain.history.history import History, freeze
 from splitbrain.history.op import Op
 
 _EMPTY: Final = ("empty", "exhausted")
-"""What Jepsen's clients record, as an error or a value, when a queue has no element."""
+"""The errors or values that Jepsen's clients record when a queue is empty."""
 
 _Operation = tuple[Op, Op | None]
 
 
 class _Copy(msgspec.Struct, frozen=True):
-    """The second or a later enqueue of an element."""
+    """A repeated enqueue of an element."""
 
     element: Any
     number: int
@@ -52,10 +52,11 @@ class _Copy(msgspec.Struct, frozen=True):
 
 
 class TotalQueue(FileModel):
-    """Every acknowledged element is dequeued, and nothing else is; Jepsen's total-queue.
+    """Every acknowledged element is dequeued, and nothing else is (Jepsen's total-queue).
 
     Args:
-        promise: ``at-least-once`` (the default, as in Jepsen), ``exactly-once`` or ``fifo``.
+        promise: the delivery guarantee, which is ``at-least-once`` (the default, as in Jepsen),
+            ``exactly-once`` or ``fifo``.
     """
 
     noun = "a queue"
@@ -90,26 +91,29 @@ class TotalQueue(FileModel):
         stats = result.stats
         if self._promise is None:
             context.notes.append(
-                "elements may be dequeued more than once and in any order; --promise changes that"
+                "elements are allowed to be dequeued more than once and in any order; use "
+                "--promise to check a stronger guarantee"
             )
         if result.verdict == VALID and stats["missing"]:
             undrained = sum(map(_count_undrained, history.by_key().values()))
             if undrained:
                 text = (
-                    f"{undrained} of {stats['enqueued']} acknowledged elements were never dequeued, "
-                    "but no drain completed after their enqueue, or a drain has an unknown outcome"
+                    f"{undrained} of {stats['enqueued']} acknowledged elements were never "
+                    "dequeued, but they may still be in the queue, or a drain with an "
+                    "unknown outcome may have removed them. End the test with a successful "
+                    "drain"
                 )
                 return unknown("unobserved", text, stats=stats, kernel=result.kernel)
             context.notes.append(
-                f"{stats['missing']} acknowledged elements were never returned, but operations "
-                "of unknown outcome may have removed them"
+                f"{stats['missing']} acknowledged elements were never returned, but "
+                "operations with an unknown outcome may have removed them"
             )
         observed = stats["dequeued"] + stats["drained"]
         return unless_unobserved(result, observed, "no element was dequeued")
 
 
 def _received(end: Op | None) -> list[Any]:
-    """The elements that a dequeue or drain returned; an interrupted drain may list some."""
+    """Return the elements that a dequeue or drain received, even if the drain was interrupted."""
     if end is None or end.f == "enqueue" or end.type == "fail":
         return []
     if end.f == "drain":
@@ -127,14 +131,17 @@ def _possibly_received(end: Op) -> list[Any]:
 def _with_distinct_elements(
     operations: Sequence[_Operation], *, in_order: bool
 ) -> dict[int, Op]:
-    """The events of one queue with hashable, distinct elements; empty dequeues become failures."""
+    """Rewrite the events of one queue so that its elements are hashable and distinct.
+
+    Dequeues that returned nothing become failures.
+    """
     changed: dict[int, Op] = {}
     copies = Counter[Any]()
     waiting: dict[Any, list[tuple[int, int, Any]]] = defaultdict(list)
     latest: dict[Any, Any] = {}
 
     def take(value: Any) -> Any:
-        """The copy that was acknowledged first; if none is waiting, the last one again."""
+        """Return the waiting copy that was acknowledged first, or else the last copy taken."""
         element = freeze(value)
         if waiting[element]:
             latest[element] = heappop(waiting[element])[-1]
@@ -171,14 +178,14 @@ def _repeated(invoke: Op, element: Any, number: int, *, in_order: bool) -> _Copy
     if in_order:
         raise BadOperation(
             invoke,
-            f"field value: {excerpt(invoke.value)} is enqueued twice, and --promise fifo needs "
-            "distinct elements; use --model fifo-queue",
+            f"{excerpt(invoke.value)} is enqueued twice, but --promise fifo requires "
+            "distinct elements. Use --model fifo-queue instead",
         )
     return _Copy(element, number)
 
 
 def _last_empty_dequeues(operations: Sequence[_Operation], context: Context) -> dict[int, Op]:
-    """For a queue without drains: the dequeues that found it empty at the end, as drains."""
+    """If a queue has no drains, convert the final dequeues that found it empty into drains."""
     if any(invoke.f == "drain" for invoke, _ in operations):
         return {}
     last_take = max((end.index for _, end in operations if end and _received(end)), default=-1)
@@ -189,7 +196,8 @@ def _last_empty_dequeues(operations: Sequence[_Operation], context: Context) -> 
             changed[end.index] = msgspec.structs.replace(end, f="drain", type="ok", value=[])
     if changed:
         context.notes.append(
-            "there is no drain, so a last dequeue that found nothing counts as one"
+            "the history has no drain, so a final dequeue that found the queue empty is "
+            "treated as one"
         )
     return changed
 
@@ -202,7 +210,7 @@ def _found_nothing(end: Op) -> bool:
 
 
 def _count_undrained(queue: History) -> int:
-    """How many acknowledged elements are missing without a drain that could show them to be lost."""
+    """Count the missing acknowledged elements that no drain proves to be lost."""
     acknowledgements: dict[Any, int] = {}
     received: set[Any] = set()
     last_drain, has_unknown_drain = -1, False

@@ -1,13 +1,14 @@
-"""Isolation levels, judged by what clients observed: transactions over lists or registers.
+"""Checks the isolation level of transactions over lists or registers, from what clients observed.
 
-``appends`` and ``registers`` read a history and report anomalies of single reads.  Both lead to the
-same ``graph`` of dependencies between transactions, which ``components`` and ``cycles``
-search.  ``levels`` says what each isolation level forbids, and ``judge`` decides which levels hold.
-``explain`` describes anomalies in words, and ``checker`` is the entry point.
+``checker`` is the entry point. ``appends`` and ``registers`` parse a history and report the
+anomalies that individual reads reveal. Both produce a ``graph`` of dependencies between
+transactions, which ``components`` and ``cycles`` search for cycles. ``levels`` defines what each
+isolation level forbids, ``decision`` determines which levels hold, and ``explain`` describes the
+anomalies.
 
-Reads of a list show the order of its versions.  Where nobody read the last ones, ``unread`` searches
-for their order; ``views`` decides the levels that forbid only some cycles of a kind.
+Reads of a list reveal the order of its versions. If the last appends were never read, ``unread``
+searches for their order. ``views`` decides the levels that forbid only some cycles of a given kind.
 
-Reads of a register do not show that order.  The ``registers_...`` modules search for a version order
-under which the history has a level.
+Reads of a register do not reveal the version order, so the ``registers_...`` modules search for an
+order under which the history satisfies a level.
 """

@@ -1,18 +1,19 @@
-"""Transactions over lists: who appended each element, and which version each read observed.
+"""Parses list-append transactions: who appended each element, and which version each read saw.
 
-An element is appended once, so a read identifies the writers.  All reads of a key are prefixes of one
-list, so the longest read gives the version order.  Elements that it misses come later, in an unknown
-order.  These anomalies of single reads are reported here:
+Each element is appended only once, so a read identifies its writers. All reads of a key must be
+prefixes of one list, so the longest read determines the version order. Elements that it does not
+contain come later, in an unknown order. This module reports the anomalies that need no cycle
+search:
 
-    G1a                 a read of an element whose transaction failed
+    G1a                 a read of an element appended by a failed transaction
     G1b                 a read of an intermediate state of another transaction
     internal            a read that contradicts earlier reads or appends of its own transaction
     future-read         a read of an element that its own transaction appends only later
-    garbage-read        a read of an element that nobody appended
-    duplicate-elements  a read that holds an element twice
-    incompatible-order  two reads of which neither is a prefix of the other, or appends of one
-                        transaction in another order than it made them
-    dirty-update        a committed append on top of one whose transaction failed
+    garbage-read        a read of an element that was never appended
+    duplicate-elements  a read that contains an element twice
+    incompatible-order  two reads, neither of which is a prefix of the other, or a read that
+                        shows the appends of one transaction out of order
+    dirty-update        a committed append on top of an append by a failed transaction
     lost-update         an append after a read of the key that missed another transaction's append
 """
 
@@ -33,13 +34,16 @@ Micro = Sequence[Any]
 """``["append", key, element]`` or ``["r", key, elements]``."""
 
 _NOBODY: Final = -1
-_KEY_TYPES: Final[dict[type, str]] = {int: "a number", str: "text"}
+_KEY_TYPES: Final[dict[type, str]] = {int: "a number", str: "a string"}
 _ELEMENT_TYPES: Final = (int, str, float)
-_PROBLEMS: Final = {"append": "append numbers or text", "r": "a read must hold a list or null"}
+_PROBLEMS: Final = {
+    "append": "the appended element must be a number or a string",
+    "r": "the value of a read must be a list or null",
+}
 
 
 class NoTransactions(RequestError):
-    """The history does not consist of list transactions; ``op`` is the event that shows it, or None."""
+    """The history does not consist of valid transactions. ``op`` is the offending event, if any."""
 
     def __init__(self, problem: str, op: Op | None = None) -> None:
         super().__init__(problem if op is None else f"event {op.index}: {problem}")
@@ -48,10 +52,10 @@ class NoTransactions(RequestError):
 
 
 class Violation(msgspec.Struct, frozen=True):
-    """One anomaly of single reads.
+    """An anomaly that is found without a cycle search.
 
-    ``words`` refers to the transactions by their index in ``transactions``, as ``{0}``.  They are
-    numbered as in ``Appends.writers``.
+    ``words`` is its description, in which ``{0}`` and ``{1}`` stand for the entries of
+    ``transactions``. Transactions are numbered as in ``Appends.writers``.
     """
 
     kind: str
@@ -64,9 +68,9 @@ class Transaction(msgspec.Struct, frozen=True, gc=False):
     """A transaction that committed or may have committed.
 
     Attributes:
-        invoke: index of its invocation.
-        end: index of its completion; -1 if the outcome is unknown.
-        micros: its micro-operations; the reads of one with unknown outcome hold no values.
+        invoke: the index of its invocation.
+        end: the index of its completion, or -1 if the outcome is unknown.
+        micros: its micro-operations. If the outcome is unknown, the reads have no values.
     """
 
     invoke: int
@@ -76,21 +80,23 @@ class Transaction(msgspec.Struct, frozen=True, gc=False):
 
 
 class Appends(msgspec.Struct, kw_only=True):
-    """A history as columns.
+    """A list-append history in columnar form.
 
     Attributes:
-        transactions: those that committed or may have; a transaction's number is its index here.
+        transactions: the transactions that committed or may have committed. A transaction's number
+            is its index in this list.
         failed: the invocations of failed transactions.
-        writers: the number of the transaction that appended each element, by key and element; if it
-            failed, -2 minus its index in ``failed``.
+        writers: the number of the transaction that appended each element, by key and element. For a
+            failed transaction, this is -2 minus its index in ``failed``.
         orders: the elements of each key in version order.
-        conflicting: the elements of reads that contradict this order, by key.
-        read_by: of each read of a committed transaction the number of that transaction,
-        read_key: the key,
-        read_to: and how many elements of its order were visible; -1 if the read contradicts the order.
-        last_elements: the last element of each read that contradicts the order, by the read's index.
-        updates: indexes of reads after which the same transaction appended to the key.
-        findings: anomalies of single reads.
+        conflicting: the elements of reads that contradict the version order, by key.
+        read_by: the transaction of each committed read.
+        read_key: the key of each read.
+        read_to: how many elements of the version order each read saw, or -1 if it contradicts the
+            order.
+        last_elements: the last element of each read that contradicts the order, by read index.
+        updates: the indexes of reads after which the same transaction appended to the key.
+        findings: the anomalies found without a cycle search.
     """
 
     transactions: list[Transaction] = []
@@ -107,10 +113,11 @@ class Appends(msgspec.Struct, kw_only=True):
 
 
 def gather_appends(history: History) -> Appends:
-    """Read a history.
+    """Parse a list-append history.
 
     Raises:
-        NoTransactions: it has no such transactions, or an element was appended twice to one key.
+        NoTransactions: the history does not consist of list-append transactions, or an element was
+            appended twice to one key.
     """
     return _Reader(history).read()
 
@@ -132,8 +139,8 @@ class _Reader:
         try:
             self._order_versions()
             self._match_reads_to_versions()
-        except TypeError:  # an element cannot be a list or an object
-            self._refuse_nested()
+        except TypeError:  # a list or an object as an element is unhashable
+            self._reject_nested()
             raise
         self._find_reordered_appends()
         self._find_lost_updates()
@@ -149,12 +156,12 @@ class _Reader:
         last_access: dict[Any, int],
         key_type: type,
     ) -> type:
-        """Record one transaction; ``last_access`` has the last transaction that accessed each key."""
+        """Record one transaction. ``last_access`` maps each key to its most recent transaction."""
         appends = self._appends
         committed, first_read, repeats_any_key = event.type == "ok", len(appends.read_by), False
         for micro in micros:
             if type(micro) is not list or len(micro) != 3:
-                refuse(event, micro, _PROBLEMS, "list-append")
+                reject_micro(event, micro, _PROBLEMS, "list-append")
             f, key, value = micro
             if type(key) is not key_type:
                 key_type = check_key_type(event, key, key_type)
@@ -167,8 +174,8 @@ class _Reader:
                 writers = appends.writers.get(key) or appends.writers.setdefault(key, {})
                 if value in writers:
                     raise NoTransactions(
-                        f"{shown(value)} is appended to key {shown(key)} a second time; writers can "
-                        "only be identified if each element is appended once to a key",
+                        f"{json_excerpt(value)} is appended to key {json_excerpt(key)} twice. "
+                        "Append each element only once, so that a read identifies its writers",
                         event,
                     )
                 writers[value] = txn
@@ -181,7 +188,7 @@ class _Reader:
                     appends.read_key.append(key)
                     self._reads.append(elements)
             else:
-                refuse(event, micro, _PROBLEMS, "list-append")
+                reject_micro(event, micro, _PROBLEMS, "list-append")
         if repeats_any_key:
             self._check_repeated_accesses(txn, micros, first_read, committed=committed)
         return key_type
@@ -189,7 +196,7 @@ class _Reader:
     def _without_own_appends(
         self, txn: int, key: Any, elements: Sequence[Any]
     ) -> Sequence[Any]:
-        """A read without the reader's own appends: another transaction may commit before them."""
+        """Strip the reader's own appends from a read, as another transaction may commit first."""
         writers, end = self._appends.writers.get(key, {}), len(elements)
         while (
             end
@@ -199,21 +206,25 @@ class _Reader:
             end -= 1
         return elements[:end]
 
-    def _refuse_nested(self) -> None:
+    def _reject_nested(self) -> None:
         appends = self._appends
         for txn, key, elements in zip(
             appends.read_by, appends.read_key, self._reads, strict=True
         ):
             if any(isinstance(element, list | dict) for element in elements):
                 raise NoTransactions(
-                    f"a read of key {shown(key)} holds something that is neither number nor text",
+                    f"a read of key {json_excerpt(key)} contains an element that is neither a "
+                    "number nor a string",
                     self._history.at(appends.transactions[txn].end),
                 ) from None
 
     def _check_repeated_accesses(
         self, txn: int, micros: Sequence[Micro], read: int, *, committed: bool
     ) -> None:
-        """Check a transaction that accesses a key repeatedly; ``read`` is its first read."""
+        """Check a transaction that accesses a key more than once.
+
+        ``read`` is the index of its first read.
+        """
         state: dict[Any, tuple[bool, list[Any]]] = {}
         last_append: dict[Any, Any] = {}
         last_read: dict[Any, int] = {}
@@ -229,13 +240,13 @@ class _Reader:
             elif committed:
                 elements = list(value or ())
                 if (is_complete or expected) and elements != expected:
-                    expected_text = shown(expected)
+                    expected_text = json_excerpt(expected)
                     if not is_complete:
                         expected_text = f"a list that ends with {expected_text}"
                     if is_complete or elements[-len(expected) :] != expected:
                         text = (
-                            f"{{0}} read key {key} as {shown(elements)}, but after its own earlier "
-                            f"reads and appends it must see {expected_text}"
+                            f"{{0}} read key {key} as {json_excerpt(elements)}, but its own earlier "
+                            f"operations imply {expected_text}"
                         )
                         self._add_finding("internal", key, (txn,), text)
                 state[key] = (True, elements)
@@ -251,8 +262,8 @@ class _Reader:
             ]
             if future_elements:
                 text = (
-                    f"{{0}} read {shown(future_elements[-1])} in key {key} and appended it only "
-                    "later"
+                    f"{{0}} read {json_excerpt(future_elements[-1])} from key {key} before it "
+                    "appended that element itself"
                 )
                 self._add_finding("future-read", key, (txn,), text)
 
@@ -269,7 +280,7 @@ class _Reader:
         keys_with_duplicates = {
             key for key, order in distinct_orders.items() if len(order) < len(orders[key])
         }
-        if keys_with_duplicates:  # without duplicates another read may be longer
+        if keys_with_duplicates:  # another read may be longer once duplicates are removed
             for key, elements in zip(keys, self._reads, strict=True):
                 if key in keys_with_duplicates and len(elements) > len(distinct_orders[key]):
                     distinct_orders[key] = max(
@@ -279,7 +290,7 @@ class _Reader:
 
     @cached_property
     def _longest_readers(self) -> dict[Any, int]:
-        """A transaction that read the whole version order, for each key."""
+        """For each key, a transaction that read the whole version order."""
         appends, readers = self._appends, dict[Any, int]()
         for reader, key, elements in zip(
             appends.read_by, appends.read_key, self._reads, strict=True
@@ -291,7 +302,7 @@ class _Reader:
         return readers
 
     def _match_reads_to_versions(self) -> None:
-        """Find the version that each read observed, and anomalies of these reads."""
+        """Determine the version that each read observed, and report anomalous reads."""
         appends = self._appends
         first_uncommitted = {
             key: next(
@@ -322,11 +333,11 @@ class _Reader:
                 self._find_uncommitted_reads(read, key, elements)
             if key in self._next_appended and elements[-1] in self._next_appended[key]:
                 reader, writer = appends.read_by[read], appends.writers[key][elements[-1]]
-                if writer >= 0 and writer != reader:  # a failed one is G1a
+                if writer >= 0 and writer != reader:  # a failed writer is reported as G1a
                     text = (
-                        f"{{0}} read key {key} up to {shown(elements[-1])}, after which {{1}} "
-                        f"appended {shown(self._next_appended[key][elements[-1]])} "
-                        "in the same transaction"
+                        f"{{0}} saw an intermediate state of {{1}}: it read key {key} up to "
+                        f"{json_excerpt(elements[-1])}, but {{1}} went on to append "
+                        f"{json_excerpt(self._next_appended[key][elements[-1]])}"
                     )
                     self._add_finding("G1b", key, (reader, writer), text)
         for key, start in first_uncommitted.items():
@@ -343,18 +354,20 @@ class _Reader:
                     "garbage-read" if writer == _NOBODY else "G1a", element
                 )
         for kind, element in first_elements.items():
-            text = f"{{0}} read {shown(element)} in key {key}, which "
+            text = f"{{0}} read {json_excerpt(element)} from key {key}, but "
             if kind == "G1a":
-                text += "{1} appended, a transaction that failed"
+                text += "that element was appended by {1}, which failed"
                 self._add_finding(kind, key, (reader, writers[element]), text)
             else:
-                self._add_finding(kind, key, (reader,), f"{text}nobody appended")
+                self._add_finding(
+                    kind, key, (reader,), f"{text}no transaction appended that element"
+                )
 
     def _find_incompatible_order(self, read: int, key: Any, elements: Sequence[Any]) -> None:
         reader, order = self._appends.read_by[read], self._appends.orders[key]
         distinct = _without_duplicates(elements)
         if len(distinct) < len(elements):
-            text = f"{{0}} read key {key} as {shown(elements)}, which holds an element twice"
+            text = f"{{0}} read key {key} as {json_excerpt(elements)}, which has a duplicate"
             self._add_finding("duplicate-elements", key, (reader,), text)
         pairs = enumerate(zip(distinct, order, strict=False))
         position = next(
@@ -363,15 +376,19 @@ class _Reader:
         if position is not None:
             self._appends.conflicting.setdefault(key, set()).update(distinct)
             text = (
-                f"{{0}} read {shown(distinct[position])} as element {position + 1} of key {key}, "
-                f"and {{1}} read {shown(order[position])} there: no order of appends explains both"
+                f"{{0}} read {json_excerpt(distinct[position])} at position {position + 1} of key "
+                f"{key}, but {{1}} read {json_excerpt(order[position])} there, and no order of "
+                "appends explains both"
             )
             self._add_finding(
                 "incompatible-order", key, (reader, self._longest_readers[key]), text
             )
 
     def _find_dirty_updates(self, key: Any, start: int) -> None:
-        """Search from position ``start``, that of the first element that no transaction committed."""
+        """Find committed appends that follow failed ones.
+
+        ``start`` is the position of the first element that no transaction committed.
+        """
         appends, dirty_element, failed_writer = self._appends, None, _NOBODY
         writers = appends.writers.get(key, {})
         for element in appends.orders[key][start:]:
@@ -381,14 +398,15 @@ class _Reader:
             elif writer >= 0 and appends.transactions[writer].end >= 0:
                 if dirty_element is not None:
                     text = (
-                        f"{{0}} appended {shown(element)} to key {key} after {shown(dirty_element)}, "
-                        "which {1} appended, a transaction that failed"
+                        f"{{0}} appended {json_excerpt(element)} to key {key} on top of "
+                        f"{json_excerpt(dirty_element)}, but that element was appended by {{1}}, "
+                        "which failed"
                     )
                     self._add_finding("dirty-update", key, (writer, failed_writer), text)
                 dirty_element = None
 
     def _find_reordered_appends(self) -> None:
-        """Find appends of one transaction that are not in the order in which it made them."""
+        """Find appends of one transaction that were read in a different order than they were made."""
         for key, next_appended in self._next_appended.items():
             order = self._appends.orders.get(key, ())
             positions = {element: position for position, element in enumerate(order)}
@@ -396,8 +414,9 @@ class _Reader:
                 writer, position = self._appends.writers[key][element], positions.get(later, -1)
                 if writer >= 0 and positions.get(element, len(positions)) > position >= 0:
                     text = (
-                        f"{{0}} appended {shown(element)} to key {key} and then {shown(later)}, and "
-                        f"{{1}} read {shown(later)} without {shown(element)} before it"
+                        f"{{0}} appended {json_excerpt(element)} and then {json_excerpt(later)} to key "
+                        f"{key}, but {{1}} read {json_excerpt(later)} without {json_excerpt(element)} "
+                        "before it"
                     )
                     txns = writer, self._longest_readers[key]
                     self._add_finding("incompatible-order", key, txns, text)
@@ -416,14 +435,18 @@ class _Reader:
                 writers.get(order[position], _NOBODY) for position in range(length, len(order))
             )
             other = next((writer for writer in missed_writers if writer >= 0), None)
-            state = shown(list(order[:length]))
+            state = json_excerpt(list(order[:length]))
             text = (
-                f"{{0}} read key {key} as {state} and then appended to it, but {{1}} had appended "
-                "something in between"
+                f"{{0}} read key {key} as {state} and then appended to it, but missed an "
+                "append that {1} made in between"
             )
-            if other is None:  # nobody read the later appends: one of two is the later one
+            # The later appends were never read, but of two updaters one must be second.
+            if other is None:
                 other = first_updaters.setdefault((key, length), txn)
-                text = f"{{0}} and {{1}} both read key {key} as {state} and then appended to it"
+                text = (
+                    f"{{0}} and {{1}} both read key {key} as {state} and then appended to "
+                    "it, so one of them missed the other's append"
+                )
             if other != txn:
                 self._add_finding("lost-update", key, (txn, other), text)
 
@@ -432,22 +455,23 @@ class _Reader:
 
 
 def _without_duplicates(elements: Sequence[Any]) -> list[Any]:
-    """The distinct elements of a read, in order."""
+    """Return the distinct elements of a read, in order."""
     return list(dict.fromkeys(elements))
 
 
-# --- shared with histories of registers -----------------------------------------------------------
+# --- shared with register histories ---------------------------------------------------------------
 
 
 def read_transactions(
     history: History, appends: Appends, example: str
 ) -> Iterator[tuple[Op, int, Sequence[Micro]]]:
-    """Each transaction's event with its micro-operations and its number, as in ``Appends.writers``.
+    """Yield the event, number and micro-operations of each transaction.
 
-    The event is the completion if it is ok, and otherwise the invocation, whose reads hold nothing.
+    Transactions are numbered as in ``Appends.writers``. The event is the completion if the
+    transaction succeeded. Otherwise it is the invocation, whose reads have no values.
 
     Raises:
-        NoTransactions: the value of an event is no list, unlike the ``example``.
+        NoTransactions: the value of an event is not a list. The message includes ``example``.
     """
     for invoke, end in history.invocations():
         if invoke.process == NEMESIS or invoke.f in OTHER:
@@ -458,8 +482,11 @@ def read_transactions(
             event = end
         micros = () if event.value is None and status != "ok" else event.value
         if type(micros) is not list and type(micros) is not tuple:
-            text = f"{event.f} of {shown(micros)} is no transaction; its value must be a list"
-            raise NoTransactions(f"{text} such as {example}", event)
+            text = (
+                f"invalid value {json_excerpt(micros)} for {event.f}: expected a list of "
+                "micro-operations"
+            )
+            raise NoTransactions(f"{text}, such as {example}", event)
         if status == "fail":
             appends.failed.append(invoke)
             yield event, -1 - len(appends.failed), micros
@@ -471,47 +498,64 @@ def read_transactions(
             yield event, len(appends.transactions) - 1, micros
 
 
-def refuse(op: Op, micro: Any, problems: Mapping[str, str], model: str) -> NoReturn:
-    """Raise an error for a malformed micro-operation; ``problems`` has a text for each function."""
+def reject_micro(op: Op, micro: Any, problems: Mapping[str, str], model: str) -> NoReturn:
+    """Raise the error for a malformed micro-operation, using its function's text in ``problems``."""
     if type(micro) is not list or len(micro) != 3:
-        raise NoTransactions(f"{shown(micro)} is not [function, key, value]", op)
+        raise NoTransactions(
+            f"invalid micro-operation {json_excerpt(micro)}: expected [function, key, value]",
+            op,
+        )
     for f, problem in problems.items():
         if f == micro[0]:
-            raise NoTransactions(f"{shown(micro)}: {problem}", op)
-    text = f"unknown micro-operation {shown(micro[0])}; {model} knows {' and '.join(problems)}"
+            raise NoTransactions(f"{json_excerpt(micro)}: {problem}", op)
+    text = (
+        f"unknown micro-operation {json_excerpt(micro[0])}: {model} supports only "
+        f"{' and '.join(problems)}"
+    )
     raise NoTransactions(text, op)
 
 
 def check_key_type(op: Op, key: Any, earlier_type: type) -> type:
-    """The type of a key, number or text: to some databases 3 and "3" are one key, to others two.
+    """Return the type of a key, which must be int or str.
+
+    Mixed types are rejected, because 3 and "3" are the same key in some databases but not in
+    others.
 
     Args:
-        earlier_type: the type of all earlier keys; ``object`` if there were none.
+        earlier_type: the type of all earlier keys, or ``object`` if there were none.
 
     Raises:
-        NoTransactions: the key has neither type, or another one than earlier keys.
+        NoTransactions: the key has an unsupported type, or a different type than earlier keys.
     """
     if type(key) not in _KEY_TYPES:
-        raise NoTransactions(f"key {shown(key)} is neither a whole number nor text", op)
+        raise NoTransactions(
+            f"invalid key {json_excerpt(key)}: expected an integer or a string", op
+        )
     if earlier_type not in (object, type(key)):
         raise NoTransactions(
-            f"key {shown(key)} is {_KEY_TYPES[type(key)]}, and one before it is "
-            f"{_KEY_TYPES[earlier_type]}: write all keys in one form",
+            f"key {json_excerpt(key)} is {_KEY_TYPES[type(key)]}, but an earlier key is "
+            f"{_KEY_TYPES[earlier_type]}. Use the same type for all keys",
             op,
         )
     return type(key)
 
 
-def shown(value: Any, most: int = 60) -> str:
+def json_excerpt(value: Any, most: int = 60) -> str:
+    """Format a value as JSON, eliding its middle if it is longer than ``most`` characters."""
     text = str(msgspec.json.encode(value), "utf-8", "replace") if value is not None else "null"
-    return text if len(text) <= most else f"{text[: most // 2]}...{text[-most // 2 :]}"
+    if len(text) <= most:
+        return text
+    head, tail = text[: most // 2], text[-most // 2 :]
+    if isinstance(value, list) and "," in head and "," in tail:  # keep elements whole
+        head, tail = head[: head.rindex(",") + 1], tail[tail.index(",") :]
+    return f"{head}...{tail}"
 
 
 # --- lost appends -----------------------------------------------------------------------------
 
 
 class _Read(NamedTuple):
-    """A read of a key: when its transaction began, which one that was, and how much it saw."""
+    """A read of a key: the invocation and number of its transaction, and the length of the list."""
 
     begin: int
     reader: int
@@ -519,15 +563,16 @@ class _Read(NamedTuple):
 
 
 def lost_appends(appends: Appends, history: History) -> Iterator[Violation]:
-    """Each lost append once, with a transaction that shows it.
+    """Yield each lost append once, together with a transaction that proves the loss.
 
-    A read that misses an append may just be stale.  An append is lost if no later read shows it, and if
-    there is one of these proofs:
+    A read that misses an append may merely be stale. An append counts as lost only if no later read
+    includes it, and one of these conditions holds:
 
-    - there is only one node, so no lagging replica can have answered;
-    - a client appended to the same key later, and that append is there without the earlier one.
+    - There is only one node, so the read cannot have come from a lagging replica.
+    - A later append to the same key is visible without the earlier one.
 
-    Levels without real time allow even that, as if the append were still to come.
+    Levels without real-time order allow even this, because they can order the append after all
+    reads.
 
     >>> from splitbrain.history.op import Op
     >>> def transaction(*micros):
@@ -539,7 +584,7 @@ def lost_appends(appends: Appends, history: History) -> Iterator[Violation]:
     ... ])
     >>> for lost in lost_appends(gather_appends(history), history):
     ...     print(lost.words)
-    {0} appended 1 to key x and was acknowledged before {1} began, whose append of 2 is there without it
+    {0}'s append of 1 to key x was acknowledged before {1} began, but reads show {1}'s 2 without it
     """
     transactions = appends.transactions
     nodes = {history.at(transaction.invoke).node for transaction in transactions}
@@ -551,7 +596,7 @@ def lost_appends(appends: Appends, history: History) -> Iterator[Violation]:
         reads.setdefault(key, []).append(_Read(transactions[reader].invoke, reader, length))
     for key, writers in appends.writers.items():
         key_reads = reads.get(key, [])
-        # Reads that contradict each other, or themselves, are reported as such.
+        # Reads that contradict each other or themselves are reported as other anomalies.
         if key not in appends.conflicting and all(read.length >= 0 for read in key_reads):
             yield from _lost_appends_of_key(appends, only_node, key, writers, key_reads)
 
@@ -575,12 +620,10 @@ def _lost_appends_of_key(
         if writer < 0 or (end := transactions[writer].end) < 0:
             continue
         text_start = (
-            f"{{0}} appended {element} to key {key} and was acknowledged before {{1}} began"
+            f"{{0}}'s append of {element} to key {key} was acknowledged before {{1}} began"
         )
         if last_read is not None and last_read.begin > max(end, last_seen.get(element, -1)):
-            text = (
-                f"{text_start}, which read the key from the same node, {only_node}, without it"
-            )
+            text = f"{text_start}, but {{1}} did not see it, although both ran on {only_node}"
             yield Violation("lost-write", key, (writer, last_read.reader), text)
         elif (
             element not in last_seen
@@ -592,12 +635,12 @@ def _lost_appends_of_key(
                 for candidate in reversed(order)
                 if writers.get(candidate) == last_writer
             )
-            text = f"{text_start}, whose append of {later_element} is there without it"
+            text = f"{text_start}, but reads show {{1}}'s {later_element} without it"
             yield Violation("lost-write", key, (writer, last_writer), text)
 
 
 def _last_seen(length: int, reads: Sequence[_Read]) -> list[int]:
-    """When the last transaction that read each element of a key began."""
+    """Return, for each element of a key, the invocation of the last transaction that read it."""
     last_begin = [-1] * (length + 1)
     for read in reads:
         last_begin[read.length] = max(last_begin[read.length], read.begin)

@@ -1,4 +1,4 @@
-"""Histories of transactions over lists or registers, judged by an isolation level."""
+"""Checkers for the isolation level of transactions over lists or registers."""
 
 from __future__ import annotations
 
@@ -9,9 +9,9 @@ from typing import Any, Final, Self
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.durability import DataType, Elements, Register, count_missing
 from splitbrain.checkers.isolation.judge import (
-    Judge,
-    ListJudge,
-    RegisterJudge,
+    LevelDecider,
+    ListDecider,
+    RegisterDecider,
     merge_evidence,
     result_of,
 )
@@ -28,41 +28,48 @@ _UNKNOWN_OUTCOME: Final = (
 
 
 class IsolationChecker:
-    """Judges a history by an isolation level; None is strict serializable, the strongest."""
+    """Checks a history against an isolation level, by default strict serializability."""
 
     advice: str
-    """What to do if the level can neither be proven nor ruled out."""
+    """The advice to print if the level can be neither proven nor ruled out."""
 
     data_type: DataType
 
     def __init__(self, level: str | None, *assumed: str) -> None:
         self._counts_missing = self._reports_lost = True
         self._level = STRONGEST if level is None else level_of(level)
-        default_level = f"the level asked for is {STRONGEST}, as no other was named"
+        default_level = (
+            f"no level was specified, so the strongest one, {STRONGEST}, was checked"
+        )
         self._assumed = (default_level, *assumed) if level is None else assumed
 
     def for_run(self, *, durability: bool) -> Self:
-        """The checker for a run.  With ``durability``, the durability checker reports lost writes."""
+        """Return a copy of the checker for use in a run.
+
+        If ``durability`` is true, lost writes are left to the durability checker.
+        """
         checker = copy.copy(self)
         checker._counts_missing, checker._reports_lost = False, not durability
         return checker
 
     def check(self, history: History, _options: Mapping[str, Any], budget: Budget) -> Result:
-        """Judge a history; if its operations have keys, each key is a database of its own.
+        """Check a history. If its operations have keys, each key is a separate database.
 
         Raises:
-            NoTransactions: it has no such transactions.
+            NoTransactions: the history does not consist of the expected kind of transactions.
         """
         level = self._level
         first_call = next(history.invocations(), None)
         single_database = first_call is None or first_call[0].key is None
         databases = {None: history} if single_database else history.by_key()
-        judges = {name: self._judge(database, budget) for name, database in databases.items()}
-        are_decided = [judge.decide(level) for judge in judges.values()]
-        if any(level in judge.evidence.ruled_out for judge in judges.values()):
-            for judge in judges.values():
-                judge.decide_weaker(level)
-        evidence = {name: judge.evidence for name, judge in judges.items()}
+        deciders = {
+            name: self._decider(database, budget) for name, database in databases.items()
+        }
+        are_decided = [decider.decide(level) for decider in deciders.values()]
+        if any(level in decider.evidence.ruled_out for decider in deciders.values()):
+            for decider in deciders.values():
+                decider.decide_weaker(level)
+        evidence = {name: decider.evidence for name, decider in deciders.items()}
         merged = evidence[None] if single_database else merge_evidence(evidence)
         if not self._reports_lost:
             merged.lost = []
@@ -73,60 +80,63 @@ class IsolationChecker:
         advice = self.advice if all(are_decided) else None
         return result_of(merged, level, self._assumed, advice=advice)
 
-    def _judge(self, history: History, budget: Budget) -> Judge:
+    def _decider(self, history: History, budget: Budget) -> LevelDecider:
         raise NotImplementedError
 
 
 class ListAppendChecker(IsolationChecker):
-    """Transactions that append to lists and read them, judged by an isolation level.
+    """Checks the isolation level of transactions that append to lists and read them.
 
     Args:
-        level: its name; None for strict serializable, the strongest.
+        level: the name of the level; by default the strongest, strict serializable.
     """
 
-    advice = "check another level, or read each key once more at the end of the test"
+    advice = "check a different level, or read every key at the end of the test"
     data_type = Elements()
 
     def __init__(self, level: str | None = None) -> None:
-        unique_elements = "each element is appended at most once to a key, which was checked"
+        unique_elements = "each element is appended to a key at most once (this was verified)"
         super().__init__(level, unique_elements, _UNKNOWN_OUTCOME)
 
-    def _judge(self, history: History, _budget: Budget) -> Judge:
-        return ListJudge(history, self._level)
+    def _decider(self, history: History, _budget: Budget) -> LevelDecider:
+        return ListDecider(history, self._level)
 
 
 class RwRegisterChecker(IsolationChecker):
-    """Transactions that write registers and read them, judged by an isolation level.
+    """Checks the isolation level of transactions that write and read registers.
 
     Args:
-        level: its name; None for strict serializable, the strongest.
-        versions: assumptions about the version order, as ``process,realtime``; None for none.
+        level: the name of the level; by default the strongest, strict serializable.
+        versions: comma-separated assumptions about the version order, such as ``process,realtime``.
 
     Raises:
-        UnknownName: there is no such level, or no such assumption.
+        UnknownName: the level or an assumption does not exist.
     """
 
-    advice = "check a stronger level: of registers only one that holds can prove this one"
+    advice = (
+        "check a stronger level, because for registers this level can only be proven by a "
+        "stronger one"
+    )
     data_type = Register()
 
     def __init__(self, level: str | None = None, versions: str | None = None) -> None:
         self._versions = [] if versions is None else list(map(str.strip, versions.split(",")))
         for name in self._versions:
             if name not in ASSUMPTIONS:
-                raise UnknownName("order of versions", name, ASSUMPTIONS)
+                raise UnknownName("version order", name, ASSUMPTIONS)
         super().__init__(
             level,
-            "each value is written at most once to a key, which was checked",
-            "a key holds null until it is written",
+            "each value is written to a key at most once (this was verified)",
+            "every key is null until it is first written",
             _UNKNOWN_OUTCOME,
-            *(f"as asked for: {ASSUMPTIONS[name]}" for name in self._versions),
+            *(f"as requested, {ASSUMPTIONS[name]}" for name in self._versions),
         )
 
-    def _judge(self, history: History, budget: Budget) -> Judge:
+    def _decider(self, history: History, budget: Budget) -> LevelDecider:
         registers = gather_registers(history)
         if self._versions:
             registers = assuming(registers, self._versions)
-        return RegisterJudge(registers, history, budget)
+        return RegisterDecider(registers, history, budget)
 
 
 FILE_MODELS: Final = {"list-append": ListAppendChecker, "rw-register": RwRegisterChecker}

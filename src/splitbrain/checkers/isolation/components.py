@@ -1,13 +1,13 @@
-"""Strongly connected components and reachability in large graphs whose edges are columns.
+"""Strongly connected components and reachability in large graphs stored as edge arrays.
 
     >>> import numpy as np
     >>> strong_components(5, np.array([0, 1, 2, 2, 3]), np.array([1, 2, 1, 3, 4])).tolist()
     [-1, 0, 0, -1, -1]
 
-Nearly all edges of a history lead forward in time.  So vertices get positions by their times, and the
-target of each edge that leads back is repeatedly moved behind its source.  If no edge leads back in the
-end, there is no cycle.  Otherwise every cycle lies between the ends of edges that still lead back, and
-Tarjan's algorithm searches only there.
+Nearly all edges of a history point forward in time. Vertices are therefore positioned by time, and
+the target of each backward edge is repeatedly moved to just after its source. If no backward edge
+remains, the graph is acyclic. Otherwise every cycle lies between the endpoints of the remaining
+backward edges, and Tarjan's algorithm runs only on those vertices.
 """
 
 from __future__ import annotations
@@ -23,13 +23,13 @@ Ints = npt.NDArray[np.int64]
 Mask = npt.NDArray[np.bool_]
 
 _ROUNDS_MAX: Final = 64
-"""How often vertices are moved."""
+"""The maximum number of rounds in which vertices are moved."""
 _VISITS_PER_EDGE_MAX: Final = 2
-"""How often each edge may be visited on average while vertices are moved."""
+"""The maximum average number of visits per edge while vertices are moved."""
 
 
 def rows(size: int, sources: Ints) -> tuple[list[int], Ints]:
-    """The edges of each vertex in compressed sparse row form: offsets, and indexes of edges."""
+    """Return the edges in compressed sparse row form, as offsets and edge indexes."""
     order = np.argsort(sources, kind="stable")
     begins = np.zeros(size + 1, np.int64)
     np.cumsum(np.bincount(sources, minlength=size), out=begins[1:])
@@ -37,17 +37,17 @@ def rows(size: int, sources: Ints) -> tuple[list[int], Ints]:
 
 
 def tuples(*columns: Ints) -> Iterator[tuple[int, ...]]:
-    """The rows of a table that is given by its columns."""
+    """Iterate over the rows of a table given as columns."""
     return zip(*(column.tolist() for column in columns), strict=True)
 
 
 def matches(codes: Ints, wanted: Ints) -> tuple[Ints, Ints]:
-    """The pairs of equal codes: indexes in ``wanted``, and in ``codes``, which are sorted."""
+    """Join ``wanted`` with the sorted ``codes``, and return the matching indexes in each."""
     return spread(*(np.searchsorted(codes, wanted, side=side) for side in ("left", "right")))
 
 
 def spread(low: Ints, high: Ints) -> tuple[Ints, Ints]:
-    """All integers of the ranges from ``low`` up to ``high``: the index of the range, and the integer.
+    """Expand the ranges [low, high) into two arrays: range indexes and the integers in them.
 
     >>> [column.tolist() for column in spread(np.array([3, 5, 0]), np.array([5, 5, 1]))]
     [[0, 0, 2], [3, 4, 0]]
@@ -61,10 +61,10 @@ def spread(low: Ints, high: Ints) -> tuple[Ints, Ints]:
 def strong_components(
     size: int, sources: Ints, targets: Ints, times: Ints | None = None
 ) -> Ints:
-    """The number of each vertex's component, or -1 if it lies on no cycle.
+    """Return the component number of each vertex, or -1 if the vertex is not on a cycle.
 
-    Edges from a vertex to itself do not count.  ``times`` say roughly when each vertex happened; they
-    affect the speed and not the result.
+    Self-loops are ignored. ``times`` gives the approximate time of each vertex. It affects only the
+    speed, not the result.
     """
     components = np.full(size, -1, np.int64)
     vertices: Ints = np.arange(size)
@@ -81,7 +81,7 @@ def strong_components(
 
 
 def _cycle_candidates(sources: Ints, targets: Ints, times: Ints) -> Mask:
-    """Which vertices may lie on cycles."""
+    """Return a mask of the vertices that may be on a cycle."""
     positions = times * (2 * _ROUNDS_MAX)
     edges: Ints = np.arange(len(sources))
     visits_left = _VISITS_PER_EDGE_MAX * len(edges)
@@ -105,10 +105,10 @@ def _cycle_candidates(sources: Ints, targets: Ints, times: Ints) -> Mask:
 
 
 def _tarjan(begins: list[int], targets: list[int]) -> Ints:
-    """Components of at least two vertices, numbered from 0."""
+    """Number the components that have at least two vertices, starting at 0."""
     size = len(begins) - 1
     low = [0] * size
-    """When each vertex was entered, or the earliest such time that it reaches; 0: not yet entered."""
+    """Tarjan's low-link: the earliest entry time reachable from each vertex, or 0 if unvisited."""
     entered = [0] * size
     component = [-1] * size
     next_edge = begins[:size]
@@ -155,19 +155,19 @@ def _tarjan(begins: list[int], targets: list[int]) -> Ints:
 
 
 _BITS_MAX: Final = 1 << 31
-"""About how many bits are in memory at once."""
+"""The approximate limit on the number of bits held in memory."""
 _COLUMNS_MAX: Final = 1 << 13
-"""How many bits a vertex has at most."""
+"""The maximum size of a vertex's bit set."""
 
 
 def sorted_vertices(size: int, source: Ints, target: Ints) -> list[int]:
-    """The vertices in topological order, without those that lie on cycles or are reached from them."""
+    """Sort the vertices topologically, omitting any that are on a cycle or reachable from one."""
     begins, edges = rows(size, source)
     targets = target[edges].tolist()
     in_degrees = np.bincount(target, minlength=size)
     order = np.flatnonzero(in_degrees == 0).tolist()
     remaining = in_degrees.tolist()
-    for vertex in order:  # grows meanwhile
+    for vertex in order:  # the list grows during the loop
         for successor in targets[begins[vertex] : begins[vertex + 1]]:
             remaining[successor] -= 1
             if not remaining[successor]:
@@ -176,7 +176,7 @@ def sorted_vertices(size: int, source: Ints, target: Ints) -> list[int]:
 
 
 class Reach:
-    """Answers which vertex reaches which, by a bit set for each vertex.
+    """Answers reachability queries with one bit set per vertex.
 
     >>> source, target = np.array([0, 1, 3]), np.array([1, 2, 2])
     >>> reach = Reach(4, source, target)
@@ -184,7 +184,7 @@ class Reach:
     [True, False, False]
 
     Attributes:
-        cyclic: the graph has cycles, so nothing can be answered.
+        cyclic: whether the graph has a cycle, in which case queries are not supported.
     """
 
     def __init__(self, size: int, source: Ints, target: Ints) -> None:
@@ -195,7 +195,7 @@ class Reach:
         self._sources = source[edges].tolist()
 
     def before(self, source: Ints, target: Ints) -> Mask:
-        """Whether each source reaches the target at the same index, or is the same vertex."""
+        """Return whether each source reaches, or equals, the target at the same index."""
         reaches = np.zeros(len(source), bool)
         position = np.empty(self._size, np.int64)
         position[self._order] = np.arange(self._size)
@@ -215,9 +215,10 @@ class Reach:
         return reaches
 
     def _table(self, columns: list[int], vertices: list[int]) -> npt.NDArray[np.uint8]:
-        """A row of bytes for each queried vertex, with a bit for each column that reaches it.
+        """Build a row of bytes per queried vertex, with a bit set for each column that reaches it.
 
-        Vertices are given by their positions in the order, and only those between are visited.
+        Vertices are identified by their topological positions. Only the vertices between the first
+        column and the last queried vertex are visited.
         """
         bits = [0] * self._size
         for number, position in enumerate(columns):

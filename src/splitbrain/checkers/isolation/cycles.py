@@ -1,21 +1,23 @@
-"""Which kinds of cycles a dependency graph has, and a short one of each.
+"""Finds the kinds of cycles in a dependency graph, and a short example of each.
 
-A kind is two numbers.  The first says which dependencies it needs:
+A kind is a pair of numbers. The first specifies the dependencies that the cycle may use:
 
     0  ww (G0)
     1  ww and wr (G1c)
-    2  also rw, but no two in a row (G-single, G-nonadjacent)
+    2  also rw, but never two in a row (G-single, G-nonadjacent)
     3  any (G2-item)
 
-The second says which order of time it needs: 0 none, 1 that of each client, 2 real time.
+The second specifies the time order that it may use: 0 for none, 1 for the order of each client's
+transactions, and 2 for real time.
 
-Strongly connected components decide each kind exactly.  For kind 2 a transaction is two vertices, its
-begin and its commit: an rw edge leads from the reader's begin to the writer's commit, every other edge
-from a commit to a begin.  So no search needs a time-out, and short cycles are only searched for where
-cycles exist.
+Strongly connected components decide each kind exactly. For kind 2, a transaction is split into a
+begin vertex and a commit vertex. An rw edge leads from the reader's begin to the writer's commit,
+and every other edge leads from a commit to a begin. As a result, no search needs a timeout, and the
+search for short cycles runs only where cycles exist.
 
-Cycles of two transactions, such as write skew, are counted one by one.  Longer cycles can be too many
-to count, so a component counts as one, and only if it has no cycle of two and none of a simpler kind.
+Cycles of two transactions, such as write skew, are counted individually. Longer cycles can be too
+numerous to count, so each component counts as one, provided that it contains no cycle of two
+transactions and no cycle of a simpler kind.
 """
 
 from __future__ import annotations
@@ -32,26 +34,26 @@ from splitbrain.checkers.isolation.graph import PROCESS, REALTIME, RW, WR, WW, E
 
 SNAPSHOT: Final = 2
 PREFIX: Final = 4
-"""As ``SNAPSHOT``, but a ww edge orders only the commits."""
+"""Like ``SNAPSHOT``, except that a ww edge orders only the commits."""
 _DEPENDENCY_KINDS: Final = (WW, WW | WR, *[WW | WR | RW] * 3)
 _TIME_KINDS: Final = (0, PROCESS, REALTIME)
 _SHOWN_MAX: Final = 5
 _CYCLIC_SHARE_MAX: Final = 0.5
-"""If more than this share of all vertices lies on cycles, the rest is not searched."""
+"""If a larger fraction of the vertices is already on cycles, time orders are not searched."""
 _VISITS_MAX: Final = 1_000_000
-"""About how many edges the search for a component's shortest cycle may visit."""
+"""The approximate number of edge visits allowed when searching a component for a short cycle."""
 
 
 class Step(msgspec.Struct, frozen=True):
     """A dependency between two transactions.
 
     Attributes:
-        kind: as in ``Edges``.
+        kind: the kind of edge, as in ``Edges``.
         key: the number of the key, or -1.
-        choice: the number of the version order that it depends on; negative if it depends on the
-            opposite order, 0 if on none.
+        choice: the number of the version order that the dependency requires. It is negative for the
+            opposite order, and 0 if no order is required.
         order: the writers of the two versions, in that order.
-        timed: real time gives the order of the versions.
+        timed: whether the order of the versions follows from real time.
     """
 
     source: int
@@ -64,19 +66,19 @@ class Step(msgspec.Struct, frozen=True):
 
 
 class Cycle(msgspec.Struct, frozen=True):
-    """Steps that each begin where the previous one ends."""
+    """A closed path, in which each step begins where the previous one ends."""
 
     steps: tuple[Step, ...]
 
 
 class CycleGroup(msgspec.Struct, frozen=True):
-    """Cycles of one kind.
+    """The cycles of one kind.
 
     Attributes:
         dependencies: the first number of the kind.
-        time: its second number.
-        count: how many cycles there are.
-        cycles: the shortest few.
+        time: the second number of the kind.
+        count: the number of cycles.
+        cycles: a few of the shortest cycles.
     """
 
     dependencies: int
@@ -86,7 +88,10 @@ class CycleGroup(msgspec.Struct, frozen=True):
 
 
 class Graph(msgspec.Struct, frozen=True, eq=False):
-    """The graph of one kind; ``edge`` is an index in ``Edges``, or -1 from a begin to its commit."""
+    """The graph for one kind of cycle.
+
+    ``edge`` holds indexes into ``Edges``, or -1 for the edge from a begin to its commit.
+    """
 
     size: int
     source: Ints
@@ -95,21 +100,21 @@ class Graph(msgspec.Struct, frozen=True, eq=False):
     times: Ints
 
     def components(self) -> Ints:
-        """Components of more than one vertex."""
+        """Return the strongly connected components that have more than one vertex."""
         return strong_components(self.size, self.source, self.target, self.times)
 
     def part(self, kept: Mask | Ints) -> Graph:
-        """The graph with some of its edges."""
+        """Return the subgraph with only the given edges."""
         source, target, edge = self.source[kept], self.target[kept], self.edge[kept]
         return Graph(self.size, source, target, edge, self.times)
 
     def on_cycles(self) -> Mask:
-        """Which of its edges lie on cycles."""
+        """Return a mask of the edges that are on a cycle."""
         return inside(self.components(), self.source, self.target)
 
 
 def find_cycles(edges: Edges) -> tuple[set[tuple[int, int]], list[CycleGroup]]:
-    """The kinds that occur, and the cycles that no simpler kind explains."""
+    """Return the kinds of cycles that occur, and the cycles that no simpler kind explains."""
     components = strong_components(edges.size, edges.source, edges.target, edges.times)
     if components.max(initial=-1) < 0:
         return set(), []
@@ -127,7 +132,7 @@ def find_cycles(edges: Edges) -> tuple[set[tuple[int, int]], list[CycleGroup]]:
                 time
                 and np.mean(vertices_on_cycles.get((dependencies, 0), 0)) > _CYCLIC_SHARE_MAX
             ):
-                continue  # nearly every vertex lies on a cycle already
+                continue  # most vertices are already on a cycle
             graph, components = full_graph, full_components
             if dependencies < 3:
                 graph = graph_of(edges, dependencies, time)
@@ -154,7 +159,7 @@ def find_cycles(edges: Edges) -> tuple[set[tuple[int, int]], list[CycleGroup]]:
 
 
 def _cyclic_part(edges: Edges, components: Ints) -> tuple[Edges, Ints]:
-    """The part that lies on cycles, with new vertex numbers, and the old number of each vertex."""
+    """Return the renumbered subgraph of edges on cycles, and the old number of each vertex."""
     part = edges.part(inside(components, edges.source, edges.target))
     old_vertices = np.flatnonzero(components >= 0)
     new_vertices: Ints = np.cumsum(components >= 0) - 1
@@ -170,21 +175,21 @@ def _cyclic_part(edges: Edges, components: Ints) -> tuple[Edges, Ints]:
 
 
 def renamed(cycle: Cycle, names: Ints) -> Cycle:
-    """The cycle of a part with the vertex numbers of the whole graph."""
+    """Map the vertices of a cycle in a subgraph back to their numbers in the whole graph."""
     ends = [(int(names[step.source]), int(names[step.target])) for step in cycle.steps]
     steps = zip(ends, cycle.steps, strict=True)
     return Cycle(tuple(Step(*pair, step.kind, step.key) for pair, step in steps))
 
 
 def graph_of(edges: Edges, dependencies: int, time: int) -> Graph:
-    """The graph that has a cycle if there is one of this kind or a simpler one."""
+    """Build a graph that is cyclic if there is a cycle of the given kind or a simpler one."""
     edge = np.flatnonzero(edges.kind & (_DEPENDENCY_KINDS[dependencies] | _TIME_KINDS[time]))
     source, target = edges.source[edge], edges.target[edge]
     if dependencies not in (SNAPSHOT, PREFIX):
         return Graph(edges.size, source, target, edge, edges.times)
     is_rw = edges.kind[edge] == RW
     to_commit = is_rw | (edges.kind[edge] == WW) if dependencies == PREFIX else is_rw
-    commits = edges.size  # a commit has the number of its begin plus this
+    commits = edges.size  # the offset from a begin vertex to its commit vertex
     source = source + np.where((source < edges.transactions) & ~is_rw, commits, 0)
     target = target + np.where((target < edges.transactions) & to_commit, commits, 0)
     begins: Ints = np.arange(edges.transactions)
@@ -198,7 +203,7 @@ def graph_of(edges: Edges, dependencies: int, time: int) -> Graph:
 
 
 def shortest_cycles(edges: Edges, graph: Graph) -> tuple[Cycle, ...]:
-    """Short cycles of a graph, the shortest first."""
+    """Return some short cycles of a graph, shortest first."""
     components = graph.components()
     if components.max(initial=-1) < 0:
         return ()
@@ -206,13 +211,13 @@ def shortest_cycles(edges: Edges, graph: Graph) -> tuple[Cycle, ...]:
 
 
 def inside(numbers: Ints, source: Ints, target: Ints) -> Mask:
-    """The edges within strongly connected components."""
+    """Return a mask of the edges that lie within a strongly connected component."""
     inner: Mask = (numbers[source] >= 0) & (numbers[source] == numbers[target])
     return inner
 
 
 def _two_cycles(edges: Edges) -> tuple[Ints, ...]:
-    """Pairs of edges that form a cycle of two transactions, by the first number of the kind."""
+    """Return the edge pairs that form two-transaction cycles, by the first number of the kind."""
     between_txns = (edges.source < edges.transactions) & (edges.target < edges.transactions)
     edge = np.flatnonzero(between_txns & (edges.kind <= RW))
     source, target, kind = edges.source[edge], edges.target[edge], edges.kind[edge]
@@ -233,7 +238,7 @@ def _two_cycles(edges: Edges) -> tuple[Ints, ...]:
 def _unexplained_cycles(
     edges: Edges, graph: Graph, components: Ints, simpler: Mask
 ) -> tuple[int, tuple[Cycle, ...]]:
-    """How many components hold no simpler cycle, and short cycles of the smallest ones."""
+    """Count the components without a simpler cycle, and find short cycles in the smallest ones."""
     cyclic_vertices = np.flatnonzero(components >= 0)
     sizes = np.bincount(components[cyclic_vertices])
     explained = (
@@ -261,13 +266,13 @@ def _unexplained_cycles(
 
 
 def _shortest_cycle(edges: Edges, graph: Graph) -> Cycle:
-    """The shortest cycle of a strongly connected component; of a very large one a short one."""
+    """Return the shortest cycle of a component, or just a short one if it is very large."""
     kinds = np.where(graph.edge < 0, 0, edges.kind[graph.edge])
     order = np.lexsort((kinds, graph.source))
     graph = graph.part(order)
     begins, _ = rows(graph.size, graph.source)
     targets, edge = graph.target.tolist(), graph.edge.tolist()
-    # Only edges that leave a transaction count, not those between its begin and commit or stops.
+    # Only edges that leave a transaction have a cost. Begin-to-commit and stop edges are free.
     costs = ((graph.edge >= 0) & (edges.source[graph.edge] < edges.transactions)).tolist()
     tries = max(4, _VISITS_MAX // len(targets))
     best: list[int] | None = None
@@ -276,15 +281,15 @@ def _shortest_cycle(edges: Edges, graph: Graph) -> Cycle:
         if limit == 2:
             break
         best = _shortest_path_back(start, limit, begins, targets, costs) or best
-    assert best is not None  # each vertex of a strongly connected component lies on a cycle
+    assert best is not None  # every vertex of a strongly connected component is on a cycle
     return _cycle_of(edges, [edge[index] for index in best])
 
 
 def _start_candidates(edges: Edges, graph: Graph) -> list[int]:
-    """Start vertices for the search: every cycle has a source of an edge that leads back in time.
+    """Return the sources of backward edges as start vertices, since every cycle contains one.
 
-    Vertices are numbered by invocation.  The edges that lead farthest back, as stale reads do,
-    alternate with the shortest.
+    Vertices are numbered in invocation order. The result alternates between the longest backward
+    edges, which are typical of stale reads, and the shortest.
     """
     dependency = np.flatnonzero(graph.edge >= 0)
     edge = graph.edge[dependency]
@@ -304,7 +309,7 @@ def _start_candidates(edges: Edges, graph: Graph) -> list[int]:
 def _shortest_path_back(
     start: int, limit: int, begins: list[int], targets: list[int], costs: list[bool]
 ) -> list[int] | None:
-    """A cheapest path from a vertex back to it, if it costs less than ``limit``."""
+    """Return the cheapest path from ``start`` back to itself, if it costs less than ``limit``."""
     distance = {start: 0}
     edge_to: dict[int, int] = {}
     previous: dict[int, int] = {}
@@ -337,7 +342,7 @@ def _shortest_path_back(
 
 
 def steps_of(edges: Edges, path: Iterable[int]) -> list[tuple[Step, list[int]]]:
-    """The steps of a closed path, each with its edges: a step through stops has several."""
+    """Split a closed path into steps, each with its edges (several if it passes through stops)."""
     path = [edge for edge in path if edge >= 0]
     leaves_txn = [bool(edges.source[edge] < edges.transactions) for edge in path]
     start = leaves_txn.index(True)

@@ -1,16 +1,17 @@
-"""Explains anomalies in words, and as data for a drawing: each step of a cycle has its reason.
+"""Explains anomalies as text, as lines of evidence for the verdict, and as data for a diagram.
 
-    write skew: T1 before T2, because T1 read key x as [], without T2's append of 5;
-    but T2 before T1, because T2 read key y as [], without T1's append of 7.
+    write skew: T1 must precede T2, because T1 read key x as [], without T2's append of 5;
+    but T2 must precede T1, because T2 read key y as [], without T1's append of 7.
     T1 (process 3, 0.120 s to 0.153 s): read x [], append y 7.
     T2 (process 4, 0.124 s to 0.160 s): read y [], append x 5.
 
-The version order of registers may be unknown.  Then a cycle names the order that it depends on, and
-another cycle shows why the opposite order is impossible.
+The version order of a register may be unknown. In that case, the explanation states the order that
+the cycle depends on, and a second cycle shows why the opposite order is impossible.
 """
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from heapq import nsmallest
@@ -18,7 +19,7 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from splitbrain.checkers.isolation.appends import Appends, Micro, Violation, shown
+from splitbrain.checkers.isolation.appends import Appends, Micro, Violation, json_excerpt
 from splitbrain.checkers.isolation.components import tuples
 from splitbrain.checkers.isolation.cycles import SNAPSHOT, Cycle
 from splitbrain.checkers.isolation.cycles import Step as Edge
@@ -37,8 +38,11 @@ from splitbrain.checkers.isolation.picture import (
 from splitbrain.checkers.isolation.registers import Registers, written
 from splitbrain.checkers.isolation.registers_solve import Reason
 from splitbrain.checkers.isolation.registers_weak import Orders
-from splitbrain.checkers.time_text import in_order, shorten_times, when
+from splitbrain.checkers.result_text import because
+from splitbrain.checkers.result_text import step as event_line
+from splitbrain.checkers.time_text import when
 from splitbrain.checkers.verdict import Anomaly
+from splitbrain.checkers.verdict import Step as Line
 from splitbrain.history.history import History
 from splitbrain.history.op import Op
 
@@ -47,12 +51,15 @@ _EDGE_NAMES: Final = {WW: "ww", WR: "wr", RW: "rw", PROCESS: "process", REALTIME
 _MICROS_MAX: Final = 8
 _BOX_MICROS_MAX: Final = 6
 _LANES_MAX: Final = 8
+_LINE_MICROS_MAX: Final = 4
+"""The maximum number of micro-operations in a line of evidence."""
+_LINE_VALUE_MAX: Final = 40
 _TIMED_HISTORY_NS_MIN: Final = 1_000_000
-"""In a shorter history all times look alike, so texts have the numbers of events instead."""
+"""In a shorter history all times look alike, so event numbers are shown instead."""
 _BOX_CHARACTERS_MAX: Final = 90
-"""Characters of micro-operations in a box; relevant ones are shown in any case."""
+"""The character limit for the micro-operations in a box. Relevant ones are always shown."""
 _SHOWN_MAX: Final = 5
-"""Findings of each kind."""
+"""The maximum number of anomalies shown for each kind."""
 
 _FINDING_EDGES: Final[Mapping[str, tuple[tuple[int, int, int], ...]]] = {
     "G1a": ((1, 0, WR),),
@@ -61,14 +68,14 @@ _FINDING_EDGES: Final[Mapping[str, tuple[tuple[int, int, int], ...]]] = {
     "lost-update": ((0, 1, RW), (1, 0, WW), (1, 0, RW)),
     "lost-write": ((0, 1, REALTIME), (1, 0, RW), (1, 0, WW)),
 }
-"""The edges that each kind of finding may have between its transactions: source, target, kind."""
+"""The possible edges between the transactions of each kind of anomaly: (source, target, kind)."""
 
 
 def kind_of(reason: Reason, dependencies: int = SNAPSHOT) -> str:
-    """The kind of the mildest of some cycles, of which at least one exists, but nobody knows which.
+    """Return the mildest kind among several cycles, when it is unknown which of them exists.
 
     Args:
-        dependencies: the simplest kind that they can have, as in ``cycles``.
+        dependencies: the simplest kind that the cycles can have, as defined in ``cycles``.
     """
     mildest, time = CYCLE_KINDS[dependencies], 0
     for cycle in reason:
@@ -83,7 +90,7 @@ def kind_of(reason: Reason, dependencies: int = SNAPSHOT) -> str:
 
 
 class _Txn(NamedTuple):
-    """A transaction of an anomaly, with its number as in ``Appends.writers``."""
+    """A transaction involved in an anomaly, numbered as in ``Appends.writers``."""
 
     number: int
     begin: Op
@@ -95,7 +102,7 @@ class _Txn(NamedTuple):
         return "info" if self.end is None else self.end.type
 
     def writes(self, key: Any) -> list[tuple[int, Any]]:
-        """The values that it wrote to a key, each after the index of the micro-operation."""
+        """Return (micro-operation index, value) for each of its writes to a key."""
         micros = enumerate(self.micros)
         return [(index, value) for index, (f, k, value) in micros if f != "r" and k == key]
 
@@ -108,8 +115,8 @@ class Explainer:
     """Explains the anomalies of one history.
 
     Args:
-        keys: the names of the keys, by the numbers that the steps of cycles have.
-        registers: the keys are registers; otherwise they are lists.
+        keys: the key names, indexed by the key numbers used in cycle steps.
+        registers: whether the keys are registers rather than lists.
     """
 
     def __init__(
@@ -126,20 +133,23 @@ class Explainer:
         edges = _rotate(cycle.steps)
         steps = self._steps(edges, txns)
         text = _common_name(edges) + _sentence(steps, ";\n")
-        return self._anomaly(kind, text, txns, self._key_names(edges), steps)
+        keys = self._key_names(edges)
+        evidence = self._evidence(txns, keys, _cycle_conclusions(steps, edges), steps)
+        return self._anomaly(kind, text, txns, evidence, keys, steps)
 
     def overlap(self, kind: str, pair: tuple[int, int]) -> Anomaly:
-        """Two transactions that appended to one key, of which each began before the other committed."""
+        """Explain two concurrent transactions that both appended to the same key."""
         first, second = txns = [self._txn(number) for number in pair]
         key = next(key for f, key, _ in first.micros if f != "r" and second.writes(key))
         text = (
-            f"T1 and T2 both appended to key {key}, so one of them must have committed before the "
-            "other began; but the reads show that each began before the other committed"
+            f"T1 and T2 both appended to key {key}, so one must have committed before the "
+            "other began, but the reads show that they were concurrent"
         )
-        return self._anomaly(kind, text, txns, [key], key=key)
+        evidence = self._evidence(txns, [key], [text])
+        return self._anomaly(kind, text, txns, evidence, [key], key=key)
 
     def shortest(self, findings: Iterable[Violation]) -> list[Violation]:
-        """The few findings of each kind that are the quickest to read."""
+        """Select a few violations of each kind, preferring those that are quickest to read."""
         kinds: dict[str, list[Violation]] = {}
         for finding in findings:
             kinds.setdefault(finding.kind, []).append(finding)
@@ -153,7 +163,7 @@ class Explainer:
         text, key = finding.words, finding.key
         numbers = list(dict.fromkeys(finding.transactions))
         for index, number in enumerate(finding.transactions):
-            text = text.replace(f"{{{index}}}", f"T{numbers.index(number) + 1}", 1)
+            text = text.replace(f"{{{index}}}", f"T{numbers.index(number) + 1}")
         txns = [self._txn(number) for number in numbers]
         steps: dict[tuple[int, int], Step] = {}
         for source, target, kind in _FINDING_EDGES.get(finding.kind, ()):
@@ -162,10 +172,12 @@ class Explainer:
             with suppress(LookupError):
                 if (source, target) not in steps:
                     steps[source, target] = self._step(kind, key, txns, source, target)
-        return self._anomaly(finding.kind, text, txns, [key], [*steps.values()], key=key)
+        drawn = [*steps.values()]
+        evidence = self._evidence(txns, [key], [text], drawn)
+        return self._anomaly(finding.kind, text, txns, evidence, [key], drawn, key=key)
 
     def _size(self, finding: Violation) -> int:
-        """How many micro-operations and elements a reader has to read."""
+        """Return the number of micro-operations and elements in the explanation of a violation."""
         txns = self._appends.transactions
         micros = (
             micro
@@ -195,7 +207,7 @@ class Explainer:
         return msgspec.structs.replace(op, time_ns=-1) if self._timeless else op
 
     def _txn_index(self, number: int, txns: list[_Txn]) -> int:
-        """The index of a transaction in ``txns``, to which it is added if it is new."""
+        """Return the index of a transaction in ``txns``, appending it if necessary."""
         index = next((i for i, txn in enumerate(txns) if txn.number == number), len(txns))
         if index == len(txns):
             txns.append(self._txn(number))
@@ -209,6 +221,7 @@ class Explainer:
         kind: str,
         text: str,
         txns: Sequence[_Txn],
+        evidence: tuple[Line, ...],
         keys: Iterable[Any] = (),
         steps: Sequence[Step] = (),
         *,
@@ -216,18 +229,13 @@ class Explainer:
         drawn_count: int | None = None,
         orders: Mapping[Any, Sequence[Any]] | None = None,
     ) -> Anomaly:
-        """An anomaly with a drawing of its first ``drawn_count`` transactions; None for all."""
+        """Build an anomaly whose diagram has the first ``drawn_count`` transactions (None: all)."""
         lines = [f"T{number} {self._summary(txn)}." for number, txn in enumerate(txns, start=1)]
-        full_text = "\n".join([f"{text}.", *lines])
-        explanation, *reasons = shorten_times([full_text, *(step.why for step in steps)])
+        explanation = "\n".join([f"{text}.", *lines])
         ops = {op.index for txn in txns for op in (txn.begin, txn.end) if op is not None}
         picture: dict[str, Any] = {"op": max(ops)}
         if drawn_count != 0:
             txns, key_names = txns[:drawn_count], list(dict.fromkeys(keys))
-            steps = [
-                msgspec.structs.replace(step, why=why)
-                for step, why in zip(steps, reasons, strict=True)
-            ]
             reads = [self._elements(value) for txn in txns for _, value in txn.reads(key)]
             orders = self._appends.orders if orders is None else orders
             lanes = (self._lane(key_name, orders, txns) for key_name in key_names[:_LANES_MAX])
@@ -240,13 +248,18 @@ class Explainer:
             )
             picture["graph"] = msgspec.to_builtins(graph)
         return Anomaly(
-            kind=kind, explanation=explanation, ops=tuple(sorted(ops)), key=key, picture=picture
+            kind=kind,
+            explanation=explanation,
+            ops=tuple(sorted(ops)),
+            key=key,
+            picture=picture,
+            steps=evidence,
         )
 
     def _lane(
         self, key: Any, orders: Mapping[Any, Sequence[Any]], txns: Sequence[_Txn]
     ) -> Lane | None:
-        """The versions of a key; None if the order of some versions of a register is unknown."""
+        """Return the versions of a key, or None for a register whose version order is unknown."""
         order = orders.get(key, ())
         if self._has_registers:
             values = (value for txn in txns for _, k, value in txn.micros if k == key)
@@ -266,7 +279,7 @@ class Explainer:
     def _versions_until(
         self, value: Any, order: Sequence[Any], reader: int, key: Any
     ) -> Sequence[Any]:
-        """All versions up to the one that was read, without the reader's own at the end."""
+        """Return the versions up to the one that was read, without the reader's trailing writes."""
         if self._has_registers:
             return () if value is None else order[: order.index(value) + 1]
         writers, end = self._appends.writers.get(key, {}), len(value)
@@ -275,10 +288,68 @@ class Explainer:
         elements: Sequence[Any] = value[:end]
         return elements
 
+    # --- evidence -----------------------------------------------------------------------------
+
+    def _evidence(
+        self,
+        txns: Sequence[_Txn],
+        keys: Collection[Any],
+        conclusions: Iterable[str],
+        steps: Sequence[Step] = (),
+    ) -> tuple[Line, ...]:
+        """Return the lines for the verdict: what each transaction did, then the conclusions.
+
+        The start of a transaction gets a separate line only if a real-time dependency relies on it.
+        """
+        starts = {step.target for step in steps if step.kind == _EDGE_NAMES[REALTIME]}
+        lines = []
+        for index, txn in enumerate(txns):
+            process, name = f"process {txn.begin.process}", f"T{index + 1}"
+            if index in starts and txn.end is not None:
+                lines.append(event_line(txn.begin, f"{process} began {name}"))
+            cited = {step.from_micro for step in steps if step.source == index}
+            cited |= {step.to_micro for step in steps if step.target == index}
+            actions = self._actions(txn, keys, cited)
+            if txn.outcome == "ok":
+                text = f"{process} committed {name}"
+            elif txn.outcome == "fail":
+                text = f"{process} aborted {name}"
+            else:
+                text = f"{process} ran {name} (outcome unknown)"
+            text += f", which {actions}" if actions else ""
+            lines.append(event_line(txn.end or txn.begin, text))
+        lines.sort(key=lambda line: line.op)
+        return (*lines, *(because(text) for text in conclusions))
+
+    def _actions(self, txn: _Txn, keys: Collection[Any], cited: Collection[int | None]) -> str:
+        """Describe the ``cited`` micro-operations, or else those on the given keys."""
+        known = [
+            (index, micro)
+            for index, micro in enumerate(txn.micros)
+            if micro[0] != "r" or txn.outcome == "ok"
+        ]
+        # A register's read before a write shows which version the write replaced.
+        written_keys = [key for index, (f, key, _) in known if f == "w" and index in cited]
+        micros = (
+            [micro for index, micro in known if index in cited or micro[1] in written_keys]
+            or [micro for _, micro in known if micro[1] in keys]
+            or [micro for _, micro in known]
+        )
+        verb = "wrote" if self._has_registers else "appended"
+        texts = [
+            f"read key {key} as {json_excerpt(value, _LINE_VALUE_MAX)}"
+            if f == "r"
+            else f"{verb} {json_excerpt(value, _LINE_VALUE_MAX)} to key {key}"
+            for f, key, value in micros[:_LINE_MICROS_MAX]
+        ]
+        if len(micros) > _LINE_MICROS_MAX:
+            return ", ".join([*texts, "..."])
+        return " and ".join(filter(None, [", ".join(texts[:-1]), *texts[-1:]]))
+
     # --- reasons ------------------------------------------------------------------------------
 
     def _steps(self, edges: Iterable[Edge], txns: list[_Txn]) -> list[Step]:
-        """The edges with their reasons; their transactions are added to ``txns``."""
+        """Explain each edge, and add its transactions to ``txns``."""
         return [
             self._step(
                 edge.kind,
@@ -291,7 +362,7 @@ class Explainer:
         ]
 
     def _step(self, kind: int, key: Any, txns: list[_Txn], source: int, target: int) -> Step:
-        """A dependency between two transactions, and the micro-operations that show it."""
+        """Explain one dependency, and identify the micro-operations that cause it."""
         before, after = txns[source], txns[target]
         first, second = f"T{source + 1}", f"T{target + 1}"
         noun, verb = ("write", "wrote") if self._has_registers else ("append", "appended")
@@ -300,29 +371,28 @@ class Explainer:
             why = f"process {before.begin.process} ran {second} after {first}"
             note = "same client"
         elif kind == REALTIME:
-            assert before.end is not None
-            end_time, begin_time = in_order(before.end, after.begin)
-            why = (
-                f"{first} was acknowledged at {end_time}, before {second} began at {begin_time}"
-            )
-            note = "ended first"
+            why = f"{first} was acknowledged before {second} began"
+            note = "finished first"
         elif kind == RW:
             read, value, write, element = self._missed_write(before, after, key)
             micros = read, write
-            missed_text = f"without {second}'s {noun} of {shown(element)}"
+            missed_text = f"without {second}'s {noun} of {json_excerpt(element)}"
             if self._has_registers:
-                missed_text = f"which {second}'s {noun} of {shown(element)} replaced"
-            why = f"{first} read key {key} as {shown(value)}, {missed_text}"
-            note = f"not yet {word(element)}"
+                missed_text = f"before {second} overwrote it with {json_excerpt(element)}"
+            why = f"{first} read key {key} as {json_excerpt(value)}, {missed_text}"
+            note = f"misses {word(element)}"
         elif kind == WR:
             write, read, element = self._observed_write(after, before, key)
             micros = write, read
-            why = f"{second} read {first}'s {noun} of {shown(element)} to key {key}"
+            why = f"{second} read {first}'s {noun} of {json_excerpt(element)} to key {key}"
             note = f"sees {word(element)}"
         else:
             (old_write, old), (new_write, new) = self._consecutive_writes(before, after, key)
             micros = old_write, new_write
-            why = f"{second} {verb} {shown(new)} to key {key} after {first}'s {shown(old)}"
+            why = (
+                f"{second} {verb} {json_excerpt(new)} to key {key} "
+                f"after {first}'s {json_excerpt(old)}"
+            )
             note = f"{word(new)} after {word(old)}"
         return Step(
             kind=_EDGE_NAMES[kind],
@@ -335,7 +405,7 @@ class Explainer:
         )
 
     def _missed_write(self, reader: _Txn, writer: _Txn, key: Any) -> tuple[int, Any, int, Any]:
-        """A read with its value, and the first write of another transaction that it missed."""
+        """Return a read, its value, and the first write of ``writer`` that it missed."""
         for read, value in reader.reads(key):
             for write, element in writer.writes(key):
                 if element not in self._elements(value):
@@ -343,7 +413,7 @@ class Explainer:
         raise LookupError(f"no read of {key} missed a write")
 
     def _observed_write(self, reader: _Txn, writer: _Txn, key: Any) -> tuple[int, int, Any]:
-        """The last write of another transaction that a read saw, that read, and the element."""
+        """Return the last write of ``writer`` that a read saw, the read, and the element."""
         writes = {value: index for index, value in writer.writes(key)}
         for read, value in reader.reads(key):
             for element in reversed(self._elements(value)):
@@ -354,7 +424,7 @@ class Explainer:
     def _consecutive_writes(
         self, before: _Txn, after: _Txn, key: Any
     ) -> tuple[tuple[int, Any], tuple[int, Any]]:
-        """A write of each transaction, in version order; unread ones are last."""
+        """Return one write of each transaction, in version order. Unread writes sort last."""
         if self._has_registers:
             return before.writes(key)[-1], after.writes(key)[-1]
         order = self._appends.orders.get(key, ())
@@ -376,9 +446,9 @@ class Explainer:
     def _summary(self, txn: _Txn) -> str:
         verb = "write" if self._has_registers else "append"
         micros = [
-            f"read {key} {shown(value, 30) if txn.outcome == 'ok' else '?'}"
+            f"read {key} {json_excerpt(value, 30) if txn.outcome == 'ok' else '?'}"
             if f == "r"
-            else f"{verb} {key} {shown(value)}"
+            else f"{verb} {key} {json_excerpt(value)}"
             for f, key, value in txn.micros[:_MICROS_MAX]
         ]
         more = ", ..." if len(txn.micros) > _MICROS_MAX else ""
@@ -389,7 +459,7 @@ class Explainer:
 
 
 class RegisterExplainer(Explainer):
-    """Explains anomalies of registers, also those that depend on an unknown version order."""
+    """Explains register anomalies, including those that depend on an unknown version order."""
 
     def __init__(self, registers: Registers, history: History) -> None:
         data = Appends(transactions=registers.transactions, failed=registers.failed)
@@ -397,54 +467,81 @@ class RegisterExplainer(Explainer):
         self._registers = registers
 
     def reason(self, kind: str, reason: Reason) -> Anomaly:
-        """One cycle, and why the version orders that it depends on are the only ones."""
+        """Explain a cycle, and why the version orders that it depends on are the only possible ones."""
         txns: list[_Txn] = []
         refutations, remaining_cycle = _refutations(reason)
         if not remaining_cycle:
-            cases = []
+            cases, conclusions = [], []
             for cycle in reason:
                 orders = dict.fromkeys((step.key, *step.order) for step in cycle if step.choice)
                 steps = self._steps(cycle, txns)
-                cases.append(
-                    f"if {' and '.join(map(self._key_order, orders))}: {_sentence(steps)}"
+                condition = f"if {' and '.join(map(self._key_order, orders))}"
+                cases.append(f"{condition}: {_sentence(steps)}")
+                conclusions.append(
+                    f"{condition}, the dependencies form the cycle {_path(steps)}"
                 )
             text = "no version order explains the reads: " + ";\n".join(cases)
-            return self._anomaly(kind, text, txns, drawn_count=0)
+            conclusions.append(
+                "every possible order of the writes leads to one of these cycles"
+            )
+            keys = self._key_names(edge for cycle in reason for edge in cycle)
+            evidence = self._evidence(txns, keys, conclusions)
+            return self._anomaly(kind, text, txns, evidence, drawn_count=0)
         edges = _rotate(remaining_cycle)
         steps = self._steps(edges, txns)
         drawn_count = len(txns)
-        sentences = [_common_name(edges) + _sentence(steps, ";\n")]
+        premises = []
         for edge, step in zip(edges, steps, strict=True):
             if edge.timed:
                 key = self._keys[edge.key]
                 ends = txns[step.source], txns[step.target]
                 _, older, _, newer = self._missed_write(*ends, key)
-                order_text = f"key {key} held {shown(older)} before {shown(newer)}"
-                sentences.append(f"{order_text}, as the times of both writes show")
+                order_text = (
+                    f"key {key} held {json_excerpt(older)} before {json_excerpt(newer)}"
+                )
+                premises.append(f"{order_text}, as the two writes did not overlap in time")
+        sentences = [_common_name(edges) + _sentence(steps, ";\n"), *premises]
         for order, cycle in refutations:
-            impossible = _sentence(self._steps(cycle, txns))
-            sentences.append(f"{self._key_order(order)}, because otherwise {impossible}")
+            refuting_steps, order_text = self._steps(cycle, txns), self._key_order(order)
+            sentences.append(f"{order_text}, because otherwise {_sentence(refuting_steps)}")
+            premises.append(
+                f"{order_text}, as the opposite order would form the cycle {_path(refuting_steps)}"
+            )
         known_orders = {}
         for edge in edges:
             if edge.kind == WW:
                 values = [self._value(edge.key, end) for end in (edge.source, edge.target)]
                 known_orders[self._keys[edge.key]] = values
         text, key_names = ".\n".join(sentences), self._key_names(edges)
+        all_keys = self._key_names(edge for cycle in reason for edge in cycle)
+        conclusions = [*premises, *_cycle_conclusions(steps, edges)]
+        evidence = self._evidence(txns, all_keys, conclusions, steps)
         return self._anomaly(
-            kind, text, txns, key_names, steps, drawn_count=drawn_count, orders=known_orders
+            kind,
+            text,
+            txns,
+            evidence,
+            key_names,
+            steps,
+            drawn_count=drawn_count,
+            orders=known_orders,
         )
 
-    def unseen(self, kind: str, orders: Orders, place: int) -> Anomaly:
-        """A read of the initial state although a write was visible."""
+    def unseen(self, kind: str, orders: Orders, index: int) -> Anomaly:
+        """Explain a read that returned the initial state although a write was visible to it."""
         columns = (orders.reader, orders.before, orders.key)
-        reader, writer, number = (int(column[place]) for column in columns)
-        key, value = self._keys[number], shown(self._value(number, writer))
-        text = f"T1 read key {key} as null, although it saw T2, which wrote {value} there"
+        reader, writer, number = (int(column[index]) for column in columns)
+        key, value = self._keys[number], json_excerpt(self._value(number, writer))
+        text = (
+            f"T1 read key {key} as null, although it depends on T2, which wrote {value} to "
+            "that key"
+        )
         txns = [self._txn(reader), self._txn(writer)]
-        return self._anomaly(kind, text, txns, key=key, drawn_count=0)
+        evidence = self._evidence(txns, _shared_keys(txns), [text])
+        return self._anomaly(kind, text, txns, evidence, key=key, drawn_count=0)
 
     def order(self, kind: str, orders: Orders, cycle: Sequence[Edge]) -> Anomaly:
-        """A cycle of version orders that follow from reads."""
+        """Explain a cycle of version orders that are implied by reads."""
         rows = tuples(orders.before, orders.after, orders.key, orders.reader)
         readers = {(before, after, key): reader for before, after, key, reader in rows}
         txns: list[_Txn] = []
@@ -454,30 +551,33 @@ class RegisterExplainer(Explainer):
             reader = readers.get(order) if edge.kind == WW else None
             (step,) = self._steps([edge], txns)
             if reader is not None:
-                value = shown(self._value(edge.key, edge.target))
+                value = json_excerpt(self._value(edge.key, edge.target))
                 why = (
-                    f"T{self._txn_index(reader, txns) + 1} saw T{step.source + 1}, which wrote key "
-                    f"{self._keys[edge.key]}, but read T{step.target + 1}'s write of {value} there"
+                    f"T{self._txn_index(reader, txns) + 1} saw T{step.source + 1}, which "
+                    f"wrote key {self._keys[edge.key]}, and still read T{step.target + 1}'s "
+                    f"{value} from that key"
                 )
                 step = msgspec.structs.replace(step, why=why)
             steps.append(step)
-        return self._anomaly(kind, _sentence(steps, "; "), txns, drawn_count=0)
+        evidence = self._evidence(txns, _shared_keys(txns), _cycle_conclusions(steps))
+        return self._anomaly(kind, _sentence(steps, "; "), txns, evidence, drawn_count=0)
 
     def _value(self, key: int, writer: int) -> Any:
         return written(self._registers, writer, key)
 
     def _key_order(self, order: tuple[int, int, int]) -> str:
         key, older, newer = order
-        values = f"{shown(self._value(key, older))} before {shown(self._value(key, newer))}"
-        return f"key {self._keys[key]} held {values}"
+        first, second = (json_excerpt(self._value(key, writer)) for writer in (older, newer))
+        return f"key {self._keys[key]} held {first} before {second}"
 
 
 def _refutations(
     reason: Reason,
 ) -> tuple[list[tuple[tuple[int, int, int], tuple[Edge, ...]]], tuple[Edge, ...]]:
-    """Version orders, each with the cycle that refutes the opposite order, and the remaining cycle.
+    """Return the forced version orders and the cycle that remains once they are known.
 
-    That cycle is empty if the cycles depend on several orders at once.
+    Each order comes with the cycle that refutes the opposite order. The remaining cycle is empty if
+    the cycles depend on several orders at the same time.
     """
     orders = {step.choice: (step.key, *step.order) for cycle in reason for step in cycle}
     refutations: list[tuple[tuple[int, int, int], tuple[Edge, ...]]] = []
@@ -503,15 +603,38 @@ def _refutations(
 
 def _sentence(steps: Sequence[Step], separator: str = ", ") -> str:
     clauses = [
-        f"T{step.source + 1} before T{step.target + 1}, because {step.why}" for step in steps
+        f"T{step.source + 1} must precede T{step.target + 1}, because {step.why}"
+        for step in steps
     ]
     return separator.join([*clauses[:-1], f"but {clauses[-1]}" if clauses[1:] else clauses[0]])
+
+
+def _path(steps: Sequence[Step]) -> str:
+    """Format a cycle as ``T1 -> T2 -> T1``."""
+    return " -> ".join(f"T{step.source + 1}" for step in (*steps, steps[0]))
+
+
+def _cycle_conclusions(steps: Sequence[Step], edges: Sequence[Edge] = ()) -> list[str]:
+    """Return one line for each dependency of a cycle, and one that states the contradiction."""
+    lines = [
+        f"T{step.source + 1} must precede T{step.target + 1}: {step.why}" for step in steps
+    ]
+    name = _common_name(edges).removesuffix(": ")
+    requirements = "both" if len(steps) == 2 else f"all {len(steps)}"
+    contradiction = f"no order of the transactions satisfies {requirements} requirements"
+    return [*lines, f"{contradiction} ({name})" if name else contradiction]
+
+
+def _shared_keys(txns: Sequence[_Txn]) -> list[Any]:
+    """Return the keys that more than one of the transactions accessed."""
+    counts = Counter(key for txn in txns for key in {key for _, key, _ in txn.micros})
+    return [key for key, count in counts.items() if count > 1]
 
 
 def _boxes(
     txns: Sequence[_Txn], steps: Sequence[Step], keys: Sequence[Any], focus: Collection[Any]
 ) -> tuple[Box, ...]:
-    """The transactions with their relevant micro-operations, and others as far as they fit."""
+    """Build a box per transaction, with its relevant micro-operations and any others that fit."""
     ends = {(step.source, step.from_micro) for step in steps}
     ends |= {(step.target, step.to_micro) for step in steps}
     micros = [
@@ -547,19 +670,19 @@ def _boxes(
 
 
 def _first_difference(reads: Sequence[Sequence[Any]]) -> set[Any]:
-    """The first two elements in which the first two reads differ."""
+    """Return the first pair of elements at which the first two reads differ."""
     pairs = zip(*reads[:2], strict=False) if len(reads) > 1 else ()
     return next(({first, second} for first, second in pairs if first != second), set())
 
 
 def _rotate(edges: Sequence[Edge]) -> Sequence[Edge]:
-    """Rotate a cycle so that it ends with the step that leads farthest back in time."""
+    """Rotate a cycle so that it ends with the step that points farthest back in time."""
     last = max(range(len(edges)), key=lambda index: edges[index].source - edges[index].target)
     return (*edges[last + 1 :], *edges[: last + 1])
 
 
 def _common_name(edges: Sequence[Edge]) -> str:
-    """The common name of a cycle of this shape."""
+    """Return the common name for a cycle of this shape, as a prefix for its explanation."""
     kinds = [edge.kind for edge in edges]
     same_key = len({edge.key for edge in edges}) == 1
     if kinds == [RW, RW]:

@@ -1,15 +1,16 @@
-"""The dependencies between transactions, as columns of edges.
+"""The dependency graph of the transactions, stored as edge arrays.
 
-    ww        the target wrote the next version after the source's
+    ww        the target wrote the version that follows the source's
     wr        the target read the source's version
-    rw        the source read the version before the target's
+    rw        the source read the version that precedes the target's
     process   the same client ran the source and then the target
     realtime  the source was acknowledged before the target was invoked
 
-Two kinds of edges would be too many to store one by one.  They pass *stops*: auxiliary vertices that
-are no transactions.  Real time is a chain of stops: edges lead into it from each acknowledged
-transaction, and out of it to those invoked later.  And where many transactions read the last known
-version of a key, and many appended after it, one stop connects them.
+Two kinds of edges are too numerous to store individually, so they are routed through *stops*, which
+are auxiliary vertices that do not represent transactions. Real time is a chain of stops, with an
+edge into the chain from each acknowledged transaction and edges out of it to the transactions
+invoked later. A single stop also connects the many readers of a key's last known version to the
+many transactions that appended after it.
 """
 
 from __future__ import annotations
@@ -31,20 +32,21 @@ PROCESS: Final = 8
 REALTIME: Final = 16
 
 _DIRECT_EDGES_MAX: Final = 256
-"""How many edges may lead from readers of a key to its unread appends without a stop."""
+"""The maximum number of direct edges from a key's readers to its unread appends."""
 
 
 class Edges(msgspec.Struct, frozen=True, kw_only=True, eq=False):
     """The dependency graph.
 
     Attributes:
-        transactions: how many there are; they are the first vertices, stops follow.
-        source: the source of each edge,
-        target: its target,
-        kind: its kind, one of the five,
-        key: and the index of its key in ``keys``; -1 for none.
+        transactions: the number of transactions. They are the first vertices, followed by the
+            stops.
+        source: the source of each edge.
+        target: the target of each edge.
+        kind: the kind of each edge.
+        key: the index of each edge's key in ``keys``, or -1 if it has none.
         unread: for each key with several unread appends, the transactions that made them.
-        times: roughly when each vertex happened; only the speed of searches depends on it.
+        times: the approximate time of each vertex, which affects only the speed of searches.
     """
 
     transactions: int
@@ -58,11 +60,11 @@ class Edges(msgspec.Struct, frozen=True, kw_only=True, eq=False):
     times: Ints
 
     def part(self, kept: Ints | Mask) -> Edges:
-        """The graph with some of its edges."""
+        """Return the subgraph with only the given edges."""
         return self._with_columns(column[kept] for column in self._columns())
 
     def plus(self, source: Ints, target: Ints, kind: Ints, key: Ints) -> Edges:
-        """The graph with more edges, after the existing ones."""
+        """Return the graph with the given edges appended."""
         pairs = zip(self._columns(), (source, target, kind, key), strict=True)
         return self._with_columns(map(np.concatenate, pairs))
 
@@ -75,16 +77,18 @@ class Edges(msgspec.Struct, frozen=True, kw_only=True, eq=False):
 
 
 class Versions(msgspec.Struct, frozen=True, kw_only=True, eq=False):
-    """The versions of each key, and which one each read observed.
+    """The versions of each key, and the version that each read observed.
 
     Attributes:
-        writer: the transaction of each version; the versions of a key are consecutive.
-        begin: the first version of each key, and at the end the number of versions.
-        unread: the transactions whose appends nobody read, by key: the last versions, in any order.
-        reader: the transaction of each read,
-        read_key: its key,
-        first_missed: the first version that it did not see, or the end of the key's versions,
-        updating: and whether its transaction then appended to the key.
+        writer: the transaction that wrote each version. The versions of a key are contiguous.
+        begin: the index of each key's first version, followed by the total number of versions.
+        unread: the transactions whose appends were never read, by key. They wrote the last
+            versions, in an unknown order.
+        reader: the transaction of each read.
+        read_key: the key of each read.
+        first_missed: the first version that each read did not see, or the end of the key's
+            versions.
+        updating: for each read, whether its transaction then appended to the key.
     """
 
     keys: tuple[Any, ...]
@@ -111,7 +115,7 @@ class GraphBuilder:
         self._times: list[Ints] = [invoke]
 
     def stops(self, number: int, times: Ints | int = 0) -> Ints:
-        """New vertices; ``times`` as in ``Edges``."""
+        """Create new vertices, with ``times`` as in ``Edges``."""
         self.size += number
         self._times.append(np.broadcast_to(times, number))
         return np.arange(self.size - number, self.size)
@@ -140,7 +144,7 @@ class GraphBuilder:
 
 
 def column(transactions: Sequence[Transaction], name: str) -> Ints:
-    """One attribute of all transactions."""
+    """Return one attribute of all transactions as an array."""
     return np.fromiter(map(attrgetter(name), transactions), np.int64, len(transactions))
 
 
@@ -149,7 +153,7 @@ def invocations(transactions: Sequence[Transaction]) -> Ints:
 
 
 def make_edges(appends: Appends, versions: Versions) -> Edges:
-    """The dependency graph of a history."""
+    """Build the dependency graph of a history."""
     builder = GraphBuilder(invocations(appends.transactions))
     _add_dependencies(builder, appends, versions)
     _add_unread_appends(builder, versions)
@@ -162,7 +166,7 @@ def make_edges(appends: Appends, versions: Versions) -> Edges:
 
 
 def versions_of(appends: Appends) -> Versions:
-    """The versions of a history, without those of failed or unknown transactions."""
+    """Collect the versions of a history, omitting elements whose writer failed or does not exist."""
     keys = tuple(dict.fromkeys((*appends.writers, *appends.orders, *appends.read_key)))
     writers: list[int] = []
     begins = [0]
@@ -225,7 +229,7 @@ def _add_dependencies(builder: GraphBuilder, appends: Appends, versions: Version
 
 
 def _add_unread_appends(builder: GraphBuilder, versions: Versions) -> None:
-    """Put unread appends after the last known version and its readers."""
+    """Order unread appends after the last known version and its readers."""
     if not versions.unread:
         return
     writer, begin = versions.writer, versions.begin
@@ -256,7 +260,7 @@ def _add_unread_appends(builder: GraphBuilder, versions: Versions) -> None:
 
 
 def _add_edges_to_others(builder: GraphBuilder, readers: Ints, unread: Ints, key: int) -> None:
-    """Add an edge from each reader to each unread append but its own."""
+    """Add an edge from each reader to every unread append except its own."""
     times = builder.invoke[unread]
     has_append = np.isin(readers, unread)
     other_readers = readers[~has_append]
@@ -277,7 +281,7 @@ def _add_edges_to_others(builder: GraphBuilder, readers: Ints, unread: Ints, key
 
 
 def with_edges(edges: Edges, kind: int, pairs: Sequence[tuple[int, int]]) -> Edges:
-    """The graph with more edges between transactions, after the existing ones."""
+    """Return the graph with additional edges between the given pairs of transactions."""
     source, target = np.asarray(pairs, np.int64).reshape(-1, 2).T
     return edges.plus(source, target, np.full(len(pairs), kind), np.full(len(pairs), -1))
 
@@ -286,16 +290,16 @@ def with_edges(edges: Edges, kind: int, pairs: Sequence[tuple[int, int]]) -> Edg
 
 
 def add_times(builder: GraphBuilder, transactions: Sequence[Transaction]) -> None:
-    """Add the order of each client, and real time."""
+    """Add the edges for client order and real-time order."""
     end, process = column(transactions, "end"), column(transactions, "process")
-    # An edge leads from the last acknowledged transaction of the same client.
+    # Each transaction follows the last acknowledged transaction of the same client.
     order = np.argsort(process, kind="stable")
     process, is_acknowledged = process[order], end[order] >= 0
     last = np.maximum.accumulate(np.where(is_acknowledged, np.arange(len(order)), -1))[:-1]
     same_client = (last >= 0) & (process[last] == process[1:])
     before, after = order[last[same_client]], order[1:][same_client]
     builder.add(PROCESS, before, after)
-    # A coarse clock can make two transactions of one client overlap.  They were still sequential.
+    # With a coarse clock, sequential transactions of one client can appear to overlap.
     overlap = end[before] > builder.invoke[after]
     builder.add(REALTIME, before[overlap], after[overlap])
 

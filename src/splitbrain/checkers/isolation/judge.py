@@ -1,9 +1,10 @@
-"""Decides which isolation levels a history has, and collects the anomalies that violate the others.
+"""Decides which isolation levels a history satisfies, and collects the violations of the others.
 
-Lists and registers give the same dependency graph.  Its cycles violate levels, and some levels hold
-exactly if it has none of a kind.  Where reads show the version order, as those of lists do, ``views``
-decides the other levels.  Where it is unknown, a level holds if some version order closes no cycle:
-``unread`` looks for it among the unread appends to lists, ``registers_solve`` among all versions.
+Lists and registers produce the same kind of dependency graph. Cycles in it violate levels, and some
+levels hold if and only if a certain kind of cycle is absent. If reads reveal the version order, as
+they do for lists, ``views`` decides the remaining levels. If the order is unknown, a level holds if
+some version order creates no cycle. ``unread`` searches for such an order among the unread appends
+to lists, and ``registers_solve`` among all versions of registers.
 """
 
 from __future__ import annotations
@@ -54,12 +55,12 @@ from splitbrain.checkers.isolation.registers_weak import (
     monotonic,
 )
 from splitbrain.checkers.isolation.unread import search_order
-from splitbrain.checkers.isolation.views import judge_sessions, judge_views
+from splitbrain.checkers.isolation.views import decide_sessions, decide_views
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Anomaly, Result
 from splitbrain.history.history import History
 
 _SHOWN_MAX: Final = 5
-"""Anomalies of each kind."""
+"""The maximum number of anomalies shown for each kind."""
 _SNAPSHOTS: Final = tuple(CYCLES[SNAPSHOT, time] for time in range(3))
 _SEARCHES: Final[Mapping[str, tuple[bool, int]]] = {
     "strong-serializable": (False, 2),
@@ -69,7 +70,7 @@ _SEARCHES: Final[Mapping[str, tuple[bool, int]]] = {
     "strong-session-snapshot-isolation": (True, 1),
     "snapshot-isolation": (True, 0),
 }
-"""Levels of registers that need a search for a version order: snapshots or not, and the time."""
+"""The register levels that need a search for a version order: (uses snapshots, time order)."""
 _VIOLATION_KINDS: Final[Mapping[str, str]] = {
     "strong-session-causal": "causality-violation-process",
     "causal": "causality-violation",
@@ -78,11 +79,16 @@ _VIOLATION_KINDS: Final[Mapping[str, str]] = {
     "strong-session-monotonic-atomic-view": "G-monotonic-process",
     "monotonic-atomic-view": "G-monotonic",
 }
-"""Levels whose violations have a kind of their own; for registers one rule decides each level."""
+"""Levels with a dedicated anomaly kind. For registers, a single rule decides each of them."""
+_PREDICATES: Final[Mapping[str, str]] = {
+    "serializable": "is serializable",
+    "strong-serializable": "is strictly serializable",
+}
+"""How a valid summary states these levels.  It states all others as "satisfies LEVEL"."""
 
 
-class Judge:
-    """What a history of lists or registers shows.
+class LevelDecider:
+    """Decides the isolation levels of one list or register history.
 
     Attributes:
         evidence: the levels decided so far, with their anomalies.
@@ -105,14 +111,14 @@ class Judge:
         evidence.ruled_out |= stronger({CYCLES[kind] for kind in cyclic_kinds})
 
     def decide(self, level: str) -> bool:
-        """Prove a level or rule it out, if possible; False if the budget was spent first."""
+        """Try to prove or rule out a level. Return False if the budget ran out first."""
         raise NotImplementedError
 
     def decide_weaker(self, level: str) -> None:
-        """Learn more about a history that violates a level, such as the strongest levels that hold."""
+        """Gather more evidence after a violation, such as the strongest levels that still hold."""
 
     def _prove(self, levels: Collection[str]) -> None:
-        """Add levels that hold unless an anomaly violates them."""
+        """Mark the levels as proven, unless an anomaly has ruled them out."""
         evidence = self.evidence
         for level in set(levels) - evidence.ruled_out:
             evidence.proven |= weaker(level)
@@ -123,8 +129,8 @@ class Judge:
         self.evidence.ruled_out |= ruled_out([kind])
 
 
-class ListJudge(Judge):
-    """Decides all levels of lists at once; ``level`` is the one that matters most."""
+class ListDecider(LevelDecider):
+    """Decides all levels of a list history up front, spending the most effort on ``level``."""
 
     def __init__(self, history: History, level: str) -> None:
         self._history = history
@@ -134,7 +140,7 @@ class ListJudge(Judge):
         self._explainer = explainer = Explainer(appends, edges.keys, history)
         super().__init__(appends, edges, explainer)
         if not appends.conflicting:  # otherwise the version order is unknown, even for G0
-            # Snapshot isolation also needs an order of unread appends, as they are not concurrent.
+            # Snapshot isolation forbids concurrent appends, so unread ones must also be ordered.
             self._prove(DECIDED.difference(_SNAPSHOTS if edges.unread else ()))
         self._order_unread(edges, appends, explainer)
         self._decide_views(edges, versions, explainer, level)
@@ -143,7 +149,7 @@ class ListJudge(Judge):
         return True
 
     def decide_weaker(self, level: str) -> None:
-        """Collect lost appends, as all levels are decided already."""
+        """Collect lost appends. The levels have already been decided."""
         lost = list(lost_appends(self._appends, self._history))
         self.evidence.lost_count = len(lost)
         self.evidence.lost += map(self._explainer.finding, self._explainer.shortest(lost))
@@ -160,20 +166,20 @@ class ListJudge(Judge):
                 overlap = explainer.overlap(
                     f"G-nonadjacent{TIME_SUFFIXES[time]}", order.overlap
                 )
-        if overlap is not None:  # the one that needs the least order of time
+        if overlap is not None:  # the last overlap found relies on the weakest time order
             self._add_anomalies(overlap.kind, 1, [overlap])
 
     def _decide_views(
         self, edges: Edges, versions: Versions, explainer: Explainer, level: str
     ) -> None:
         evidence = self.evidence
-        for required_level, levels, judge in (
-            ("read-committed", VIEWS, judge_views),
-            ("strong-session-read-committed", SESSIONS, judge_sessions),
+        for required_level, levels, decide in (
+            ("read-committed", VIEWS, decide_views),
+            ("strong-session-read-committed", SESSIONS, decide_sessions),
         ):
             if required_level not in evidence.proven or evidence.decides(levels):
                 continue
-            views = judge(edges, versions, patient=not evidence.decides([level]))
+            views = decide(edges, versions, patient=not evidence.decides([level]))
             for name, violation in views.broken.items():
                 if isinstance(violation, Cycle):
                     kind = _VIOLATION_KINDS.get(name) or kind_of((violation.steps,))
@@ -182,13 +188,14 @@ class ListJudge(Judge):
                     evidence.by_level[name] = explainer.overlap("G-nonadjacent", violation)
             evidence.ruled_out |= stronger(views.broken)
             self._prove(set(levels) - views.undecided)
-        view = "monotonic-atomic-view"  # concerns single transactions: sessions add nothing
+        # This level constrains single transactions, so sessions add nothing.
+        view = "monotonic-atomic-view"
         if {view, "strong-session-read-committed"} <= evidence.proven:
             evidence.proven.add(f"strong-session-{view}")
 
 
-class RegisterJudge(Judge):
-    """Decides the levels of registers one by one, as each may take long."""
+class RegisterDecider(LevelDecider):
+    """Decides the levels of a register history one at a time, because each can be expensive."""
 
     def __init__(self, registers: Registers, history: History, budget: Budget) -> None:
         self._registers = registers
@@ -196,10 +203,10 @@ class RegisterJudge(Judge):
         self._edges = known_graph(registers).edges(registers.keys)
         self._explainer = RegisterExplainer(registers, history)
         self._session_starts: dict[bool, set[int]] = {False: set(), True: set()}
-        """Transactions that cannot follow all earlier ones of their client, by ``snapshot``."""
+        """Transactions that cannot follow their client's earlier ones, keyed by ``snapshot``."""
         super().__init__(registers, self._edges, self._explainer)
         evidence = self.evidence
-        # A register that returns two values to one transaction has lost the first one.
+        # A transaction that reads two different values from a register violates repeatable read.
         internal = [anomaly for anomaly in evidence.anomalies if anomaly.kind == "internal"]
         if internal:
             evidence.by_level["repeatable-read"] = internal[0]
@@ -214,16 +221,16 @@ class RegisterJudge(Judge):
         return True
 
     def decide_weaker(self, level: str) -> None:
-        """Decide weaker levels, in no more time than was spent so far."""
+        """Decide weaker levels, spending at most as much time again as has been spent so far."""
         budget = self._budget
         self._budget = budget.part(max(1.0, budget.seconds - budget.remaining_s()))
         try:
-            # If a level fails, so do those above it.
+            # Start with the weakest: if a level is violated, all stronger ones are as well.
             for lower_level in reversed([*_SEARCHES, *_VIOLATION_KINDS]):
                 if lower_level in weaker(level):
                     self._decide(lower_level)
         except (OutOfBudget, BudgetExhausted):
-            return  # the verdict stands
+            return  # the verdict does not depend on this
 
     def _decide(self, level: str) -> None:
         if self.evidence.decides([level]):
@@ -232,7 +239,7 @@ class RegisterJudge(Judge):
             self._decide_weak(level)
         elif level in _SEARCHES:
             snapshot, time = _SEARCHES[level]
-            # With a stronger order of time a version order is found sooner.
+            # A stronger time order constrains the search, so it finds a version order sooner.
             for higher_level in _SEARCHES:
                 if _SEARCHES[higher_level][0] == snapshot and _SEARCHES[higher_level][1] > time:
                     self._decide(higher_level)
@@ -256,7 +263,7 @@ class RegisterJudge(Judge):
         assert level in self.evidence.ruled_out
 
     def _decide_weak(self, level: str) -> None:
-        if level == "causal":  # which takes longer to decide by itself
+        if level == "causal":  # the strong-session variant is faster to decide
             self._decide(f"strong-session-{level}")
             if level in self.evidence.proven:
                 return
@@ -267,8 +274,8 @@ class RegisterJudge(Judge):
         possible, included = orders.after != INITIAL, visible | (edges.kind == WW)
         impossible = np.flatnonzero(~possible)
         kind, count = _VIOLATION_KINDS[level], len(impossible)
-        explainer, shown = self._explainer, impossible[:_SHOWN_MAX].tolist()
-        anomalies = [explainer.unseen(kind, orders, index) for index in shown]
+        explainer, listed = self._explainer, impossible[:_SHOWN_MAX].tolist()
+        anomalies = [explainer.unseen(kind, orders, index) for index in listed]
         columns = orders.before, orders.after, orders.key
         before, after, key = (column[possible] for column in columns)
         graph = edges.part(included).plus(before, after, np.full(len(key), WW), key)
@@ -294,19 +301,20 @@ class RegisterJudge(Judge):
 
 
 class Evidence(msgspec.Struct, kw_only=True):
-    """What a history shows, whichever level was asked for.
+    """The findings for a history, independent of the requested level.
 
     Attributes:
-        operations: committed transactions that are not empty.
-        counts: how many anomalies of each kind there are.
-        anomalies: the first few of each kind.
-        by_level: an anomaly for each level that forbids only some anomalies of a kind.
-        lost: the first few acknowledged writes that are gone; levels without real time allow that, but
-            where a level is violated, lost writes are the most useful explanation.
-        lost_count: how many there are.
-        missing_count: how many acknowledged writes the last reads are missing; None if not counted.
-        ruled_out: levels that the history violates.
-        proven: levels that hold.
+        operations: the number of non-empty committed transactions.
+        counts: the number of anomalies of each kind.
+        anomalies: the first few anomalies of each kind.
+        by_level: one anomaly for each level that forbids only some anomalies of a kind.
+        lost: the first few lost writes. Levels without real-time order allow them, but if a level
+            is violated, they are the most useful explanation.
+        lost_count: the total number of lost writes.
+        missing_count: the number of acknowledged writes missing from the last reads, or None if
+            they were not counted.
+        ruled_out: the levels that the history violates.
+        proven: the levels that hold.
     """
 
     operations: int = 0
@@ -320,11 +328,11 @@ class Evidence(msgspec.Struct, kw_only=True):
     proven: set[str] = set()
 
     def decides(self, levels: Collection[str]) -> bool:
-        """Whether each of the levels is proven or ruled out."""
+        """Return whether every given level has been proven or ruled out."""
         return self.proven | self.ruled_out >= set(levels)
 
     def against(self, level: str) -> tuple[list[Anomaly], Counter[str]]:
-        """The anomalies that violate a level, the worst first, and the count of each kind."""
+        """Return the anomalies that violate a level, worst first, and their counts by kind."""
         kinds = {kind for kind in self.counts if not weaker(level).isdisjoint(FORBIDS[kind])}
         anomalies = [anomaly for anomaly in self.anomalies if anomaly.kind in kinds]
         counts = Counter({kind: self.counts[kind] for kind in kinds})
@@ -337,7 +345,7 @@ class Evidence(msgspec.Struct, kw_only=True):
 
 
 def merge_evidence(parts: Mapping[Any, Evidence]) -> Evidence:
-    """Combine the evidence of independent databases, which is given by their names."""
+    """Combine the evidence of independent databases, given by name."""
     proven = set(LEVELS).intersection(*(part.proven for part in parts.values()))
     merged = Evidence(proven=proven)
     for name, part in parts.items():
@@ -353,7 +361,15 @@ def merge_evidence(parts: Mapping[Any, Evidence]) -> Evidence:
 
 
 def _with_key(name: Any, anomaly: Anomaly) -> Anomaly:
-    return msgspec.structs.replace(anomaly, explanation=f"key {name}: {anomaly.explanation}")
+    """Add the name of the database to an anomaly's explanation and events."""
+    steps = tuple(
+        msgspec.structs.replace(step, text=f"{step.text} (in database {name})")
+        if step.op >= 0
+        else step
+        for step in anomaly.steps
+    )
+    explanation = f"key {name}: {anomaly.explanation}"
+    return msgspec.structs.replace(anomaly, explanation=explanation, steps=steps)
 
 
 def result_of(
@@ -361,11 +377,11 @@ def result_of(
     level: str,
     assumed: tuple[str, ...],
     *,
-    advice: str | None = "check another level",
+    advice: str | None = "check a different level",
 ) -> Result:
-    """The verdict for a level.
+    """Return the verdict for a level.
 
-    ``advice`` says what to do if it is undecided; None: the budget was spent.
+    ``advice`` is printed if the level is undecided. None means that the budget ran out.
     """
     holds, counts = strongest(evidence.proven), evidence.counts
     stats = {
@@ -376,30 +392,38 @@ def result_of(
         **({"kinds": dict(sorted(counts.items()))} if counts else {}),
     }
     anomalies: list[Anomaly] = []
-    allowed = f", which allows what was found: {_counts_text(counts)}" if counts else ""
-    verdict, summary, reason = VALID, f"{level} holds{allowed}", None
+    allowed = f", which allows the anomalies found ({_counts_text(counts)})" if counts else ""
+    verdict, summary, reason = (
+        VALID,
+        f"the history {_PREDICATES.get(level, f'satisfies {level}')}{allowed}",
+        None,
+    )
     if level in evidence.ruled_out:
         anomalies, forbidden = evidence.against(level)
         if forbidden.total() > len(anomalies):
             stats["anomalies"] = forbidden.total()
-        best = f"; what holds is {' and '.join(holds)}" if holds else ""
-        verdict, summary = INVALID, f"{level} does not hold: {_counts_text(forbidden)}{best}"
+        best = f"; it does satisfy {' and '.join(holds)}" if holds else ""
+        verdict, summary = (
+            INVALID,
+            f"the history violates {level} ({_counts_text(forbidden)}){best}",
+        )
         if evidence.lost:
             anomalies = [*evidence.lost, *anomalies]
             stats["lost_count"] = evidence.lost_count
-            summary += f"; {evidence.lost_count:,} acknowledged writes are lost"
+            summary += f"; {_writes_text(evidence.lost_count)} lost"
     elif level not in evidence.proven:
         verdict, reason = UNKNOWN, "undecided"
-        summary = f"no anomaly violates {level}, but it could not be proven; {advice}"
+        summary = f"no anomaly violates {level}, but the level could not be proven; {advice}"
         if advice is None:
             reason = "budget"
-            summary = f"{level} was not decided within the budget: allow more, or check a weaker level"
+            summary = (
+                f"the budget ran out before {level} was decided; increase the budget, or "
+                "check a weaker level"
+            )
     if evidence.missing_count is not None:
         stats["missing_writes"] = evidence.missing_count
     if evidence.missing_count and verdict == VALID:
-        writes = "write" if evidence.missing_count == 1 else "writes"
-        missing = f"{evidence.missing_count:,} acknowledged {writes}"
-        summary += f", although the last reads are missing {missing}"
+        summary += f"; {_writes_text(evidence.missing_count)} missing from the last reads"
     return Result(
         verdict=verdict,
         summary=summary,
@@ -409,6 +433,10 @@ def result_of(
         kernel="isolation",
         assumed=assumed,
     )
+
+
+def _writes_text(count: int) -> str:
+    return "1 acknowledged write is" if count == 1 else f"{count:,} acknowledged writes are"
 
 
 def _severity(kind: str) -> tuple[int, str]:

@@ -1,8 +1,8 @@
-"""Isolation levels: which one implies which, and which anomalies each one forbids.
+"""The hierarchy of isolation levels, and the anomalies that each level forbids.
 
-The names are those of Adya, Cerone and Elle.  A ``strong-session`` level also forbids cycles that need
-the order of one client's transactions, a ``strong`` level those that need real time.  A client sees its
-own writes only from ``strong-session-read-atomic`` on: the levels below allow reads that miss them.
+The names follow Adya, Cerone and Elle. A ``strong-session`` level also forbids cycles that involve
+the order of one client's transactions, and a ``strong`` level also forbids cycles that involve real
+time. A client is guaranteed to see its own writes only at ``strong-session-read-atomic`` and above.
 
     >>> sorted(ruled_out({"G1b"}) & {"read-uncommitted", "read-committed", "serializable"})
     ['read-committed', 'serializable']
@@ -76,10 +76,10 @@ CYCLES: Final[Mapping[tuple[int, int], str]] = {
     (2, 2): "strong-snapshot-isolation",
     (3, 2): STRONGEST,
 }
-"""The weakest level that forbids a kind of cycle; see ``cycles`` for the two numbers."""
+"""The weakest level that forbids each kind of cycle. ``cycles`` defines the two numbers."""
 
 DECIDED: Final = frozenset({*CYCLES.values(), "serializable"})
-"""Levels that hold exactly if the history has none of the anomalies that they forbid."""
+"""Levels that hold if and only if the history has none of the anomalies that they forbid."""
 
 VIEWS: Final = (
     "monotonic-atomic-view",
@@ -94,10 +94,10 @@ VIEWS: Final = (
 """Levels below snapshot isolation that forbid only some cycles of a kind."""
 
 SESSIONS: Final = ("strong-session-read-atomic", "strong-session-causal")
-"""The same, for levels that also include each client's order."""
+"""Levels that forbid only some cycles of a kind, and that also include client order."""
 
 TIME_SUFFIXES: Final = ("", "-process", "-realtime")
-"""The suffix of an anomaly's kind for each order of time, as in ``cycles``."""
+"""The suffix of the anomaly kind for each time order, numbered as in ``cycles``."""
 
 FORBIDS: Final[Mapping[str, tuple[str, ...]]] = {
     **{
@@ -132,10 +132,10 @@ FORBIDS: Final[Mapping[str, tuple[str, ...]]] = {
 
 
 def level_of(name: str) -> str:
-    """The canonical name of a level.
+    """Return the canonical name of a level.
 
     Raises:
-        UnknownName: there is no such level.
+        UnknownName: the level does not exist.
     """
     canonical = name.strip().lower().replace(" ", "-").replace("_", "-")
     canonical = _ALIASES.get(canonical, canonical)
@@ -145,32 +145,32 @@ def level_of(name: str) -> str:
 
 
 def weaker(level: str) -> frozenset[str]:
-    """The level and all that it implies."""
+    """Return the level and all levels that it implies."""
     return _WEAKER[level]
 
 
 _WEAKER: Final[dict[str, frozenset[str]]] = {}
-for _level, _below in _BELOW.items():  # levels are listed after those below them
+for _level, _below in _BELOW.items():  # each level is listed after the weaker ones
     _WEAKER[_level] = frozenset({_level}).union(*map(weaker, _below))
 
 
 def stronger(levels: Collection[str]) -> frozenset[str]:
-    """The levels and all that imply one of them."""
+    """Return the given levels and all levels that imply one of them."""
     return frozenset(level for level in LEVELS if not _WEAKER[level].isdisjoint(levels))
 
 
 def ruled_out(kinds: Iterable[str]) -> frozenset[str]:
-    """The levels that such anomalies violate."""
+    """Return the levels that anomalies of the given kinds violate."""
     return stronger({level for kind in kinds for level in FORBIDS[kind]})
 
 
 def weakest(levels: Collection[str]) -> tuple[str, ...]:
-    """The given levels that imply no other given level."""
+    """Return the minimal levels among those given."""
     return tuple(level for level in LEVELS if _WEAKER[level] & set(levels) == {level})
 
 
 def strongest(levels: Collection[str]) -> tuple[str, ...]:
-    """The given levels that no other given level implies."""
+    """Return the maximal levels among those given."""
     return tuple(
         level
         for level in LEVELS

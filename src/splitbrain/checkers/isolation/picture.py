@@ -1,16 +1,16 @@
-"""The data of a drawing of transactions: boxes of micro-operations, edges between them, versions.
+"""The data for a transaction diagram: boxes of micro-operations, their edges, and versions.
 
-All of it is short text and numbers, whatever the history holds:
+The data consists of short strings and numbers, however large the values in the history are:
 
     {"transactions": [{"process": 3, "op": 4, "begin_ns": 120, "end_ns": 160, "outcome": "ok",
                        "micros": [{"place": 0, "text": "read x \u2192 []"},
                                   {"place": 1, "text": "append y 7"}]}, ...],
      "steps": [{"kind": "rw", "source": 0, "target": 1, "from_micro": 0, "to_micro": 1,
-                "note": "not yet 5", "why": "T1 read key x as [], without T2's append of 5"}, ...],
+                "note": "misses 5", "why": "T1 read key x as [], without T2's append of 5"}, ...],
      "versions": [{"key": "x", "line": [{"text": "", "read_by": [0]}, {"text": "5", "by": 1}]}]}
 
-``source``, ``target``, ``by`` and ``read_by`` are indexes in ``transactions``; ``place``,
-``from_micro`` and ``to_micro`` are indexes among the micro-operations of a transaction.
+``source``, ``target``, ``by`` and ``read_by`` are indexes into ``transactions``. ``place``,
+``from_micro`` and ``to_micro`` are indexes into the micro-operations of a transaction.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from typing import Any, Final
 
 import msgspec
 
-from splitbrain.checkers.isolation.appends import Micro, shown
+from splitbrain.checkers.isolation.appends import Micro, json_excerpt
 
 _VERSIONS_MAX: Final = 12
 _WHOLE_ORDER_MAX: Final = 8
@@ -31,7 +31,7 @@ _CONTEXT: Final = 2
 
 
 class Part(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A micro-operation with its index, ``place``; ``aside`` if the anomaly does not need it."""
+    """A micro-operation. ``place`` is its index; ``aside`` marks it as irrelevant to the anomaly."""
 
     place: int
     text: str
@@ -42,12 +42,12 @@ class Box(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     """A transaction.
 
     Attributes:
-        op: index of its invocation.
-        begin_ns: -1 if the history has no times.
-        end_ns: None if it never completed.
+        op: the index of its invocation.
+        begin_ns: the time of its invocation, or -1 if the history has no times.
+        end_ns: the time of its completion, or None if it never completed.
         outcome: ok, fail or info.
-        micros: the relevant micro-operations, and others as far as they fit.
-        left_out: how many micro-operations did not fit.
+        micros: the relevant micro-operations, and any others that fit.
+        left_out: the number of micro-operations that did not fit.
     """
 
     process: int
@@ -64,8 +64,9 @@ class Step(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
 
     Attributes:
         kind: ww, wr, rw, process or realtime.
-        from_micro: the micro-operation that shows it in the source; None for an order of time.
-        to_micro: the same in the target.
+        from_micro: the source's micro-operation that causes the dependency, or None for a time
+            order.
+        to_micro: the target's micro-operation that causes it, or None for a time order.
         note: the reason in two or three words.
         why: the reason as a sentence.
     """
@@ -80,13 +81,13 @@ class Step(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
 
 
 class Version(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
-    """A version of a key, named by its last write; the initial one has no text.
+    """A version of a key, labeled with its last write. The initial version has no text.
 
     Attributes:
-        by: its writer, if the drawing has it.
-        read_by: transactions that read this version.
-        unread: nobody read it, so it comes after all others, at an unknown position.
-        skipped: not a version, but the number of versions left out here.
+        by: its writer, if that transaction is in the diagram.
+        read_by: the transactions that read this version.
+        unread: whether it was never read, and so follows the known versions in an unknown order.
+        skipped: if nonzero, this entry is a placeholder for that many omitted versions.
     """
 
     text: str = ""
@@ -97,7 +98,7 @@ class Version(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
 
 
 class Fork(msgspec.Struct, frozen=True):
-    """Versions that reads observed instead of those that follow the version at index ``after``."""
+    """A branch of versions that reads observed, which diverges after the version at ``after``."""
 
     after: int
     line: tuple[Version, ...]
@@ -112,7 +113,7 @@ class Lane(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class Picture(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The whole drawing."""
+    """A complete diagram."""
 
     transactions: tuple[Box, ...]
     steps: tuple[Step, ...] = ()
@@ -120,8 +121,8 @@ class Picture(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 def word(value: Any) -> str:
-    """A key or an element, shortened."""
-    text = value if isinstance(value, str) else shown(value)
+    """Return a key or an element as a short string."""
+    text = value if isinstance(value, str) else json_excerpt(value)
     return text if len(text) <= _WORD_MAX else f"{text[: _WORD_MAX - 1]}{_ELLIPSIS}"
 
 
@@ -129,9 +130,10 @@ def word(value: Any) -> str:
 
 
 def micro_text(micro: Micro, focus: Collection[Any], *, known: bool) -> str:
-    """A micro-operation as text.
+    """Format a micro-operation.
 
-    Long lists are shortened around the elements in ``focus``; ``known`` says whether reads hold values.
+    Long lists are shortened to the neighborhood of the elements in ``focus``. If ``known`` is
+    false, the result of a read is shown as a question mark.
     """
     f, key, value = micro
     if f == "r":
@@ -162,11 +164,11 @@ def lane_of(
     reads: Sequence[tuple[int, Sequence[Any]]],
     wrote: Mapping[Any, int],
 ) -> Lane:
-    """The versions of a key around those that some transactions read and wrote.
+    """Return the versions of a key near those that the given transactions read and wrote.
 
     Args:
-        order: its elements in version order, as far as it is known.
-        reads: the reader, and the elements that it saw.
+        order: the elements of the key in version order, as far as it is known.
+        reads: pairs of a reader and the elements that it saw.
         wrote: the transaction that wrote each element.
     """
     readers: dict[tuple[int, tuple[Any, ...]], dict[int, None]] = {}
@@ -217,7 +219,7 @@ def _skipped(count: int) -> list[Version]:
 def _branch_versions(
     elements: Sequence[Any], wrote: Mapping[Any, int], read_by: tuple[int, ...]
 ) -> tuple[Version, ...]:
-    """The first elements of a diverging read, and the last one."""
+    """Return the first few elements and the last element of a diverging read."""
     versions = [
         Version(text=word(element), by=wrote.get(element))
         for element in elements[:-1][:_CONTEXT]

@@ -1,15 +1,15 @@
-"""Transactions over registers: who wrote each value, and whose write each read observed.
+"""Parses register transactions: who wrote each value, and whose write each read observed.
 
-A value is written once to a key, so a read identifies the writer.  The order of a key's versions is
-unknown, except that the initial state, null, comes first.  These anomalies of single reads are reported
-here:
+Each value is written to a key only once, so a read identifies its writer. The version order of a
+key is unknown, except that the initial state, null, comes first. This module reports the anomalies
+that need no cycle search:
 
-    G1a           a read of a value whose transaction failed
-    G1b           a read of a value that its own transaction replaced
+    G1a           a read of a value written by a failed transaction
+    G1b           a read of a value that its writer overwrote in the same transaction
     internal      a read that contradicts earlier reads or writes of its own transaction
     future-read   a read of a value that its own transaction writes only later
-    garbage-read  a read of a value that nobody wrote
-    lost-update   two committed transactions that read the same version of a key and replaced it
+    garbage-read  a read of a value that was never written
+    lost-update   two committed transactions that read the same version of a key and overwrote it
 """
 
 from __future__ import annotations
@@ -27,9 +27,9 @@ from splitbrain.checkers.isolation.appends import (
     Transaction,
     Violation,
     check_key_type,
+    json_excerpt,
     read_transactions,
-    refuse,
-    shown,
+    reject_micro,
 )
 from splitbrain.checkers.isolation.components import Ints, Mask
 from splitbrain.checkers.isolation.graph import column
@@ -42,38 +42,40 @@ INITIAL: Final = -1
 _GARBAGE: Final = -1 << 62
 _EXAMPLE: Final = '[["r", 3, null], ["w", 3, 5]]'
 _PROBLEMS: Final = {
-    "r": "a read must hold a number, text or null",
-    "w": "write numbers or text; null is the state before all writes",
+    "r": "the value of a read must be a number, a string or null",
+    "w": "the written value must be a number or a string, because null is the initial state",
 }
 _VALUE_TYPES: Final = frozenset({int, str, float})
 _EMPTY: Final[Ints] = np.zeros(0, np.int64)
 
 
 class OutOfBudget(Exception):
-    """Time or memory did not suffice for a decision."""
+    """The time or memory budget ran out before a level was decided."""
 
 
 class Registers(msgspec.Struct, frozen=True, kw_only=True, eq=False):
-    """A history as columns.
+    """A register history in columnar form.
 
-    Reads are those of committed transactions that observed the initial state or a write of another
-    transaction, in the order in which they were made.  Writes are the last ones to each key, of
-    transactions that committed: they were acknowledged, or another one read from them.
+    The reads are those of committed transactions that observed the initial state or another
+    transaction's write, in execution order. The writes are the last write to each key of each
+    committed transaction. A transaction counts as committed if it was acknowledged or if one of its
+    writes was read.
 
     Attributes:
-        transactions: those that committed or may have; a transaction's number is its index here.
+        transactions: the transactions that committed or may have committed. A transaction's number
+            is its index in this list.
         failed: the invocations of failed transactions.
-        keys: their names, by number.
-        read_by: the transaction of each read,
-        read_key: its key,
-        read_from: the transaction whose write it observed, or INITIAL,
-        read_first: and whether its transaction had not accessed the key before.
-        write_by: the transaction of each write,
-        write_key: and its key.
-        older: of each assumed pair of versions the writer of the older one, or INITIAL,
-        newer: the writer of the newer one,
-        ordered: and the key of the pair.
-        findings: anomalies of single reads.
+        keys: the key names, by number.
+        read_by: the transaction of each read.
+        read_key: the key of each read.
+        read_from: the transaction whose write each read observed, or INITIAL.
+        read_first: whether each read is its transaction's first access to the key.
+        write_by: the transaction of each write.
+        write_key: the key of each write.
+        older: for each assumed pair of versions, the writer of the older one, or INITIAL.
+        newer: for each such pair, the writer of the newer version.
+        ordered: for each such pair, the key.
+        findings: the anomalies found without a cycle search.
     """
 
     transactions: list[Transaction]
@@ -92,16 +94,17 @@ class Registers(msgspec.Struct, frozen=True, kw_only=True, eq=False):
 
 
 def gather_registers(history: History) -> Registers:
-    """Read a history.
+    """Parse a register history.
 
     Raises:
-        NoTransactions: it has no such transactions, or a value was written twice to one key.
+        NoTransactions: the history does not consist of register transactions, or a value was
+            written twice to one key.
     """
     return _Reader().read(history)
 
 
 def written(registers: Registers, number: int, key: int) -> Any:
-    """The last value that a transaction wrote to a key."""
+    """Return the last value that a transaction wrote to a key."""
     if number == INITIAL:
         return None
     name, micros = registers.keys[key], registers.transactions[number].micros
@@ -138,8 +141,16 @@ class _Reader:
             txn = self._read_by[index]
             other = first_updaters.setdefault((key, value), txn)
             if other != txn:
-                text = f"{{0}} and {{1}} both read {shown(value)} in key {self._keys[key]} and then"
-                self._add_finding("lost-update", key, (other, txn), f"{text} replaced it")
+                text = (
+                    f"{{0}} and {{1}} both read key {self._keys[key]} as {json_excerpt(value)} and "
+                    "then overwrote it"
+                )
+                self._add_finding(
+                    "lost-update",
+                    key,
+                    (other, txn),
+                    f"{text}, so one of them missed the other's write",
+                )
         return self._columns()
 
     # --- transactions -----------------------------------------------------------------------------
@@ -150,7 +161,7 @@ class _Reader:
         committed = event.type == "ok"
         for micro in micros:
             if type(micro) is not list or len(micro) != 3:
-                refuse(event, micro, _PROBLEMS, "rw-register")
+                reject_micro(event, micro, _PROBLEMS, "rw-register")
             f, name, value = micro
             if type(name) is not key_type:
                 key_type = check_key_type(event, name, key_type)
@@ -164,11 +175,11 @@ class _Reader:
                     self._record_read(txn, key, value, writes, reads)
                 continue
             if f != "w" or type(value) not in _VALUE_TYPES:
-                refuse(event, micro, _PROBLEMS, "rw-register")
+                reject_micro(event, micro, _PROBLEMS, "rw-register")
             if value in self._writers[key]:
                 raise NoTransactions(
-                    f"{shown(value)} is written to key {shown(name)} a second time; writers can "
-                    "only be identified if each value is written once to a key",
+                    f"{json_excerpt(value)} is written to key {json_excerpt(name)} twice. "
+                    "Write each value to a key only once, so that a read identifies its writer",
                     event,
                 )
             self._writers[key][value] = txn
@@ -185,14 +196,22 @@ class _Reader:
     def _record_read(
         self, txn: int, key: int, value: Any, writes: dict[int, Any], reads: dict[int, int]
     ) -> None:
-        """Record a read; ``reads`` has the last read of each key that was not written yet."""
+        """Record a read. ``reads`` has the transaction's last read of each key before writing it."""
         read = len(self._read_by)
         if key in writes or key in reads:
             expected = writes[key] if key in writes else self._read_value[reads[key]]
             if expected != value:
                 verb = "written" if key in writes else "read"
-                text = f"{{0}} read {shown(value)} in key {self._keys[key]}, although it had {verb}"
-                self._add_finding("internal", key, (txn,), f"{text} {shown(expected)} before")
+                text = (
+                    f"{{0}} read key {self._keys[key]} as {json_excerpt(value)}, although it had "
+                    f"just {verb}"
+                )
+                self._add_finding(
+                    "internal",
+                    key,
+                    (txn,),
+                    f"{text} {json_excerpt(expected)} in the same transaction",
+                )
             if key in writes and self._writers[key].get(value) == txn:
                 return
             self._repeated_reads.append(read)
@@ -216,10 +235,14 @@ class _Reader:
             self._find_wrong_read(self._read_by[read], writers[read], *versions[read])
         for read, version in enumerate(versions) if self._replaced else ():
             reader, writer = self._read_by[read], writers[read]
-            if version in self._replaced and 0 <= writer != reader:  # a failed one is G1a
-                (key, value), newer = version, shown(self._replaced[version])
-                text = f"{{0}} read {shown(value)} in key {self._keys[key]}, which {{1}} replaced by"
-                text += f" {newer} in the same transaction"
+            # A failed writer is reported as G1a
+            if version in self._replaced and 0 <= writer != reader:
+                (key, value), newer = version, json_excerpt(self._replaced[version])
+                text = (
+                    "{0} saw an intermediate state of {1}: it read key "
+                    f"{self._keys[key]} as {json_excerpt(value)},"
+                )
+                text += f" but {{1}} went on to write {newer}"
                 self._add_finding("G1b", key, (reader, writer), text)
         is_first = np.ones(len(read_by), bool)
         is_first[self._repeated_reads] = False
@@ -240,13 +263,17 @@ class _Reader:
         )
 
     def _find_wrong_read(self, reader: int, writer: int, key: int, value: Any) -> None:
-        text = f"{{0}} read {shown(value)} in key {self._keys[key]}"
+        text = f"{{0}} read {json_excerpt(value)} from key {self._keys[key]}"
         if writer == reader:
-            self._add_finding("future-read", key, (reader,), f"{text} and wrote it only later")
+            self._add_finding(
+                "future-read", key, (reader,), f"{text} before it wrote that value itself"
+            )
         elif writer == _GARBAGE:
-            self._add_finding("garbage-read", key, (reader,), f"{text}, which nobody wrote")
+            self._add_finding(
+                "garbage-read", key, (reader,), f"{text}, but no transaction wrote that value"
+            )
         else:
-            text += ", which {1} wrote, a transaction that failed"
+            text += ", but that value was written by {1}, which failed"
             self._add_finding("G1a", key, (reader, writer), text)
 
     def _add_finding(self, kind: str, key: int, txns: tuple[int, ...], text: str) -> None:
@@ -257,11 +284,11 @@ class _Reader:
 
 
 class Sessions(msgspec.Struct, frozen=True, eq=False):
-    """Sequences of transactions.
+    """A partition of the transactions into sessions, each of which is sequential.
 
     Attributes:
-        number: the number of each transaction's session,
-        place: and its position there, from 1.
+        number: the session of each transaction.
+        place: the position of each transaction in its session, starting at 1.
     """
 
     number: Ints
@@ -269,16 +296,16 @@ class Sessions(msgspec.Struct, frozen=True, eq=False):
 
 
 def clients(registers: Registers) -> tuple[Ints, Mask]:
-    """The number of each transaction's client, from 0, and whether it was acknowledged."""
+    """Return each transaction's client number (from 0), and whether it was acknowledged."""
     names = column(registers.transactions, "process")
     return np.unique(names, return_inverse=True)[1], column(registers.transactions, "end") >= 0
 
 
 def sessions_of(registers: Registers, starts: Collection[int] = ()) -> Sessions:
-    """One session for each client, and one for each transaction that was observed but not acknowledged.
+    """Create a session per client, and one per unacknowledged transaction that was observed.
 
     Args:
-        starts: transactions that begin a new session of their client.
+        starts: transactions at which their client begins a new session.
     """
     client, is_acknowledged = clients(registers)
     is_separate = np.zeros(len(is_acknowledged), bool)

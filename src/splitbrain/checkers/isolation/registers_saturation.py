@@ -1,15 +1,17 @@
-"""Version orders that follow from known edges, without comparing each pair of versions.
+"""Derives version orders from known edges, without comparing every pair of versions.
 
-Of two chains of versions of one key, one precedes the other.  If the begin of the first reaches the end
-of the second, it comes first.  This order adds edges, from which more orders can follow, until no new
-one does.  A key with a thousand chains has half a million pairs.  But the transactions of a client are
-sequential, so only the last of its chains that precede another one is compared: it implies the rest.
+Any two chains of versions of one key are ordered one way or the other. If the begin of one chain
+reaches the end of another, it must come first. That order adds edges, which can imply further
+orders, and the process repeats until nothing changes. A key with a thousand chains has half a
+million pairs. However, a client's transactions are sequential, so it is enough to compare a chain
+with each client's last chain that precedes it, which implies the other pairs.
 
-Vector clocks (Fidge; Mattern) find them: for each transaction and client the last transaction that
-reaches it.  A round takes O(edges * clients) to compute them and O(chains * clients) to compare them.
-Pairs without an order remain.  (Saturation: Biswas and Enea, On the complexity of checking
-transactional consistency.  Pruning: Huang et al., Efficient black-box checking of snapshot isolation
-in databases.)
+Vector clocks (Fidge; Mattern) find those chains. For each transaction and client, they hold the
+client's last transaction that reaches it. A round takes O(edges * clients) to compute the clocks
+and O(chains * clients) to compare them. Some pairs may remain unordered.
+
+Saturation follows Biswas and Enea, "On the complexity of checking transactional consistency".
+Pruning follows Huang et al., "Efficient black-box checking of snapshot isolation in databases".
 """
 
 from __future__ import annotations
@@ -36,21 +38,22 @@ from splitbrain.checkers.isolation.registers import OutOfBudget, Sessions
 from splitbrain.checkers.isolation.registers_versions import PAIR_BYTES
 
 _BATCH: Final = 1 << 23
-"""How many clock entries are compared at once."""
+"""The number of clock entries compared in one batch."""
 _ADVANCED_EDGES_MAX: Final = 400
-"""Up to this number of new edges clocks are updated; for more, all are computed again."""
+"""Clocks are updated incrementally for up to this many new edges, and recomputed for more."""
 
 Clocks = npt.NDArray[np.int32]
 
 
 class Pairs(msgspec.Struct, frozen=True, eq=False):
-    """Pairs of chains, by their indexes.
+    """Pairs of chains, identified by their indexes.
 
     Attributes:
-        first: the first chain of each pair,
-        second: and the second one.
-        turn: the round that put the first chain before the second; 0 if either order is possible.
-        cyclic: the order contradicts itself, and the search stopped.
+        first: the first chain of each pair.
+        second: the second chain of each pair.
+        turn: the round that ordered the first chain before the second, or 0 if either order is
+            possible.
+        cyclic: whether the search stopped because the orders contradict each other.
     """
 
     first: Ints
@@ -62,17 +65,17 @@ class Pairs(msgspec.Struct, frozen=True, eq=False):
 def saturate(
     size: int, edges: tuple[Ints, Ints], spans: Spans, sessions: Sessions, budget: Budget
 ) -> Pairs:
-    """The pairs of chains that are ordered, and those that may have either order.
+    """Return the pairs of chains whose order is forced, and those whose order is still open.
 
-    Pairs whose order follows from the edges and other pairs are left out.
+    Pairs whose order follows from the edges and from other pairs are omitted.
 
     Args:
-        edges: sources and targets of the known edges.
-        spans: the chains, by key.
-        sessions: of the transactions, which are the first vertices; the edges contain their order.
+        edges: the sources and targets of the known edges, which must include session order.
+        spans: the chains, sorted by key.
+        sessions: the sessions of the transactions, which are the first vertices.
 
     Raises:
-        OutOfBudget: the time or memory is used up.
+        OutOfBudget: the time or memory budget ran out.
     """
     return _Saturation(size, edges, spans, sessions, budget).pairs()
 
@@ -98,7 +101,7 @@ class _Saturation:
         if size * self._session_count * 8 > budget.bytes_max:
             raise OutOfBudget
 
-        # An event is twice its transaction's position in the session, plus one for the commit.
+        # An event number is twice the transaction's session position, plus one for a commit.
         txn_count = len(sessions.number)
         commit = int((spans.visible - spans.begun).max(initial=0))
         self._session: Ints = np.zeros(size, np.int64)
@@ -108,13 +111,13 @@ class _Saturation:
             self._event[vertex : vertex + txn_count] = event
 
         self._clocks: Clocks = np.zeros((size, self._session_count), np.int32)
-        """The last event of each session that reaches a vertex, or is it, by vertex and session."""
+        """The last event of each session that reaches or equals a vertex, by vertex and session."""
         self._clocks[np.arange(size), self._session] = self._event
         self._clock = [*self._clocks]
         self._topological_position = [0] * size
-        """The position of each vertex in a topological order of most edges."""
+        """The position of each vertex in a topological order that respects most edges."""
 
-        # Chains are sorted by key, session and position there.
+        # Chains are sorted by key, session and position in the session.
         first = spans.begun
         self._stride = 2 * txn_count + 2
         codes = (spans.key * self._session_count + sessions.number[first]) * self._stride
@@ -138,7 +141,7 @@ class _Saturation:
             self._check_budget()
             bound = self._bound()
             if (bound[first, self._session_of[second]] >= self._position_of[second]).any():
-                break  # a chain comes after another that it had to precede
+                break  # a chain now follows another that it was required to precede
             new_pairs = self._without_implied(*self._new_predecessors(bound))
             if not len(new_pairs[0]):
                 open_first, open_second = self._unordered_pairs(bound)
@@ -156,7 +159,10 @@ class _Saturation:
     # --- clocks -------------------------------------------------------------------------------------
 
     def _add_orders(self, first: Ints, second: Ints) -> bool:
-        """Put each first chain before the second; False if a cycle was noticed, but not all are."""
+        """Order each first chain before the second.
+
+        Return False if a cycle was detected. Not every cycle is detected at this point.
+        """
         spans = self._spans
         has_readers = spans.read[first] >= 0
         source = np.append(spans.written[first], spans.read[first[has_readers]])
@@ -171,7 +177,7 @@ class _Saturation:
         return True
 
     def _set_clocks(self) -> bool:
-        """Compute all clocks; False if there is a cycle."""
+        """Recompute all clocks. Return False if the graph has a cycle."""
         self._check_budget()
         order = sorted_vertices(self._size, self._source, self._target)
         if len(order) < self._size:
@@ -204,7 +210,7 @@ class _Saturation:
     # --- pairs --------------------------------------------------------------------------------------
 
     def _bound(self) -> Clocks:
-        """The last position in each session that precedes a chain, by chain and session."""
+        """Return the last position in each session that precedes a chain, by chain and session."""
         spans, clocks = self._spans, self._clocks
         bound = clocks[spans.written] // 2
         has_readers = spans.read >= 0
@@ -214,7 +220,7 @@ class _Saturation:
         return bound
 
     def _new_predecessors(self, bound: Clocks) -> tuple[Ints, Ints]:
-        """The last chain of each session that precedes a chain, if any of them is new to the chain."""
+        """For each chain with a new predecessor, return its last predecessor in every session."""
         chain = self._chain
         bound_codes = self._group + bound[chain, self._group_session]
         predecessor: Ints = np.searchsorted(self._codes, bound_codes, side="right") - 1
@@ -226,7 +232,7 @@ class _Saturation:
         return self._order[predecessor[included]], chain[included]
 
     def _without_implied(self, first: Ints, second: Ints) -> tuple[Ints, Ints]:
-        """The pairs without those that follow from others or from the edges."""
+        """Remove the pairs that are implied by other pairs or by the edges."""
         pair_indexes = [self._empty]
         bounds = np.searchsorted(second, np.arange(len(self._position_of) + 1))
         low, batch = 0, _BATCH // self._session_count
@@ -240,7 +246,7 @@ class _Saturation:
 
     def _not_implied(self, first: Ints, second: Ints) -> Ints:
         spans, clocks, pair = self._spans, self._clocks, np.arange(len(first))
-        # A chain that precedes another predecessor needs no pair of its own.
+        # A chain that precedes another predecessor does not need a separate pair.
         covered = clocks[spans.begun[first]] // 2
         covered[pair, self._session_of[first]] = self._position_of[first] - 1
         starts = np.flatnonzero(np.diff(second, prepend=-1))
@@ -259,7 +265,7 @@ class _Saturation:
         return uncovered[~is_ordered]
 
     def _unordered_pairs(self, bound: Clocks) -> tuple[Ints, Ints]:
-        """Pairs of chains whose order is unknown."""
+        """Return the pairs of chains whose order is unknown."""
         chain, session = self._chain, self._group_session
         index = np.searchsorted(self._codes, self._group + bound[chain, session], side="right")
         high = np.searchsorted(self._codes, self._group + self._stride)
@@ -286,17 +292,18 @@ class _Saturation:
 
 
 class Spans(msgspec.Struct, frozen=True, eq=False):
-    """The vertices where each chain of versions begins and ends.
+    """The vertices at which each chain of versions begins and ends.
 
-    Two chains of one key do not overlap if one is written before the other begins, and read before the
-    other becomes visible.
+    Two chains of one key do not overlap if one is written before the other begins, and is read
+    before the other becomes visible.
 
     Attributes:
-        key: the number of its key.
-        begun: where its first writer begins,
-        written: and where its last writer is done.
-        visible: where its first version becomes visible,
-        read: and where all readers of its last version are done; -1 if there are none.
+        key: the number of the chain's key.
+        begun: the vertex at which its first writer begins.
+        written: the vertex at which its last writer finishes.
+        visible: the vertex at which its first version becomes visible.
+        read: the vertex at which all readers of its last version have finished, or -1 if there are
+            none.
     """
 
     key: Ints
@@ -307,17 +314,17 @@ class Spans(msgspec.Struct, frozen=True, eq=False):
 
 
 def schedule(size: int, edges: tuple[Ints, Ints], times: Ints, spans: Spans) -> Ints:
-    """The position of each vertex in a plausible order of execution.
+    """Return the position of each vertex in a plausible execution order.
 
-    The scheduler knows which version each transaction read.  It always runs the earliest transaction
-    that is ready, but replaces no version before all its readers have run.  Where all transactions
-    wait for each other, the earliest runs all the same, so the order may contradict some reads.  It
-    decides nothing: the solver tries the version order that follows from it first, which mostly fits.
-    The cost is that of a topological sort with a heap, O(edges + vertices * log vertices).
+    The scheduler always runs the earliest transaction that is ready, but does not overwrite a
+    version until all of its readers have run. If all transactions are waiting for each other, the
+    earliest one runs anyway, so the order may contradict some reads. The result is only a
+    heuristic: the solver tries the corresponding version order first, and it usually works. The
+    cost is that of a topological sort with a heap, O(edges + vertices * log vertices).
 
     Args:
-        edges: sources and targets; they have no cycle.
-        times: roughly when each vertex happened.
+        edges: the sources and targets of an acyclic graph.
+        times: the approximate time of each vertex.
         spans: chains that should not overlap.
     """
     return _Scheduler(size, edges, times, spans).positions()
@@ -330,7 +337,7 @@ class _Scheduler:
         self._targets: list[int] = target[order].tolist()
         self._missing_sources: list[int] = np.bincount(target, minlength=size).tolist()
         self._times: list[int] = times.tolist()
-        # Each key has two numbers here: one for its spans of writing, one for those of reading.
+        # Each key gets two numbers, one for its write spans and one for its read spans.
         self._opens: defaultdict[int, list[int]] = defaultdict(list)
         self._closes: defaultdict[int, list[int]] = defaultdict(list)
         for keys, first, last in (
@@ -374,7 +381,7 @@ class _Scheduler:
         return np.array(positions, np.int64)
 
     def _finish(self, vertex: int) -> list[int]:
-        """Note that a vertex has run; returns those that may run now, or should be tried again."""
+        """Record that a vertex has run, and return the vertices that are ready or worth retrying."""
         released: list[int] = []
         for key in self._opens.get(vertex, ()):
             self._open_spans[key] += 1

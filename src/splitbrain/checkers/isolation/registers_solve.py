@@ -1,20 +1,22 @@
-"""Searches for a version order by which registers are serializable or have snapshot isolation.
+"""Searches for a version order that makes a register history serializable or snapshot-isolated.
 
-Where each key has one chain of versions, all dependencies are known, and one search for cycles decides.
-If a key has several chains, one of each two comes first as a whole.  Their order is
+If each key has a single chain of versions, all dependencies are known, and one cycle search decides
+the level. If a key has several chains, any two of them must be ordered one entirely before the
+other. Their order is determined in three stages:
 
-1. derived, if the other order would close a cycle with known edges; more orders can follow from it.
-   Where client order counts, ``registers_saturation`` does this without comparing each pair;
-2. taken from a plausible execution order (``schedule``);
-3. left to a SAT solver, which starts from that execution order and learns the cycles that each of its
-   answers closes.
+1. An order is derived if the opposite one would close a cycle with known edges. This can imply
+   further orders. When client order applies, ``registers_saturation`` does this without comparing
+   every pair.
+2. The remaining orders are guessed from a plausible execution order (``schedule``).
+3. A SAT solver starts from that guess, and learns a clause from each cycle that its solutions
+   close.
 
-Where client order does not count, the search assumes it all the same: this leaves far fewer orders
-open, and mostly holds.  If a contradiction depends on it, it is dropped for the transactions involved,
-and the search starts again.
+The search assumes client order even for levels that do not require it, because it usually holds and
+leaves far fewer orders open. If a contradiction depends on client order, the assumption is dropped
+for the transactions involved and the search restarts.
 
-If no version order exists, the cycles prove it: every order closes one of them.  The reason is a
-minimal set of such cycles.
+If no version order exists, the proof is a minimal set of cycles such that every order closes at
+least one of them.
 """
 
 from __future__ import annotations
@@ -41,28 +43,28 @@ from splitbrain.checkers.isolation.registers_versions import (
 )
 
 _ANY_CYCLE: Final = 3
-"""Dependencies of serializability, as in ``cycles``."""
+"""The dependency kind for serializability, as defined in ``cycles``."""
 _CLIENT_ORDER: Final = 1
 _REAL_TIME: Final = 2
-"""Orders of time, as in ``cycles``."""
+"""Time orders, as defined in ``cycles``."""
 _RESTARTS_MAX: Final = 8
-"""How often client order is dropped for some transactions before it is dropped for all."""
+"""The number of restarts after which client order is dropped for all transactions."""
 _SESSIONS: Final = 500
-"""With at least this many sessions, each pair of chains is compared."""
+"""With at least this many sessions, every pair of chains is compared."""
 _NEAR_CHAINS: Final = 4
-"""With how many later chains of its key a chain is compared to find a contradiction early."""
+"""The number of following chains that a chain is compared with to find a contradiction early."""
 _CONFLICTS_MAX: Final = 20_000
-"""How many conflicts the solver may meet before the budget is checked."""
+"""The number of solver conflicts between budget checks."""
 _VISITS_MAX: Final = 1_000_000
-"""About how many edges the search for cycles may visit before the solver is called again."""
+"""The approximate number of edges that the cycle search may visit between solver calls."""
 _EXPENSIVE_PRICE: Final = 1_000
-"""The price of an edge that depends on a choice or on client order; others cost 1."""
+"""The cost of an edge that depends on a choice or on client order. Other edges cost 1."""
 _TRIES_MAX: Final = 50
-"""From how many edges a short cycle is searched."""
+"""The maximum number of start edges to try when searching for a short cycle."""
 
 
 Reason = tuple[tuple[Step, ...], ...]
-"""Cycles of which every version order closes one."""
+"""A set of cycles such that every version order closes at least one of them."""
 
 
 def contradiction(
@@ -73,17 +75,18 @@ def contradiction(
     *,
     starts: Collection[int] = (),
 ) -> Reason | None:
-    """Why no version order exists; None if there is one.
+    """Return a proof that no valid version order exists, or None if one does.
 
     Args:
-        registers: transactions without anomalies of single reads, whose reads alone close no cycle.
-        snapshot: search for snapshot isolation, not serializability.
-        time: 0 any order; 1 that of each client; 2 real time.
-        starts: transactions that are known not to follow the earlier ones of their client, where that
-            is allowed; knowing them only saves time.
+        registers: the transactions. They must have no single-read anomalies, and their reads alone
+            must not form a cycle.
+        snapshot: whether to check snapshot isolation instead of serializability.
+        time: the time order to respect: 0 for none, 1 for client order, 2 for real time.
+        starts: transactions known not to follow their client's earlier ones, for levels that allow
+            this. It is only an optimization.
 
     Raises:
-        OutOfBudget: the time or memory is used up.
+        OutOfBudget: the time or memory budget ran out.
     """
     if time == _REAL_TIME:
         return _Search(registers, snapshot, time, budget).reason()
@@ -92,7 +95,7 @@ def contradiction(
     reason = _Search(registers, snapshot, time, budget, near=True).forced_reason()
     if reason is not None:
         return reason
-    # Most transactions follow client order even where it does not count.
+    # Most transactions follow client order even if the level does not require it.
     session_starts = {*starts}
     for _ in range(_RESTARTS_MAX):
         reason = _Search(
@@ -111,10 +114,10 @@ class _Search:
     """One search for a version order.
 
     Args:
-        time: the order of time, as in ``contradiction``.
-        starts: transactions that need not follow the earlier ones of their client; None to use no
+        time: the time order, as in ``contradiction``.
+        starts: transactions that need not follow their client's earlier ones, or None to use no
             sessions.
-        near: compare only chains that were written at about the same time.
+        near: whether to compare only chains that were written at about the same time.
     """
 
     def __init__(
@@ -141,7 +144,7 @@ class _Search:
         elif sessions is None or sessions.number.max(initial=0) >= _SESSIONS:
             choices = add_choices(builder, registers, chains, time, budget.bytes_max)
         edges = builder.edges(registers.keys)
-        if starts:  # they need not follow the earlier transactions of their client
+        if starts:  # drop their client-order edges
             starts_session = np.isin(edges.target, np.fromiter(starts, np.int64))
             edges = edges.part((edges.kind != PROCESS) | ~starts_session)
         if choices is None:
@@ -151,7 +154,7 @@ class _Search:
             pairs = saturate(graph.size, ends, spans, sessions, budget)
             choices = choices_between(chains, pairs.first, pairs.second)
         self._is_saturated = pairs is not None and not pairs.cyclic
-        """Everything that follows from known edges was derived, without a contradiction."""
+        """Whether all consequences of the known edges were derived without a contradiction."""
         literals = np.concatenate((np.zeros(len(edges.source), np.int64), choices.literal, [0]))
         self._choices = choices
         edges = edges.plus(choices.source, choices.target, choices.kind, choices.key)
@@ -171,7 +174,7 @@ class _Search:
         """The literal that holds for each choice, or 0."""
 
     def _spans(self, edges: Edges) -> Spans:
-        """Where the chains begin and end in the graph of these edges."""
+        """Return the vertices at which the chains begin and end in the graph of these edges."""
         chains = self._chains
         commit = edges.size if self._dependencies == SNAPSHOT else 0
         return Spans(
@@ -183,7 +186,7 @@ class _Search:
         )
 
     def reason(self) -> Reason | None:
-        """Why no order exists; None if there is one."""
+        """Return a proof that no valid order exists, or None if one does."""
         reason = self.forced_reason()
         if reason is not None:
             return reason
@@ -191,7 +194,7 @@ class _Search:
         return None if cycles is None else self._proof(cycles)
 
     def forced_reason(self) -> Reason | None:
-        """Why no order exists, if that follows from known edges."""
+        """Return a proof that no valid order exists, if one follows from the known edges alone."""
         if self._is_saturated or self._derive_orders():
             return None
         return self._proof([self._known_cycle()])
@@ -203,7 +206,7 @@ class _Search:
     # --- orders that follow from known edges --------------------------------------------------------
 
     def _derive_orders(self) -> bool:
-        """Derive orders from known edges; False if they contradict each other."""
+        """Derive orders from the known edges. Return False if they contradict each other."""
         graph, round_number = self._graph, 0
         while True:
             self._check_budget()
@@ -224,14 +227,14 @@ class _Search:
             self._round[np.abs(refuted)] = round_number
 
     def _active_edges(self, literals: Ints) -> Mask:
-        """The edges that exist by these choices."""
+        """Return a mask of the edges that exist under these choices."""
         active: Mask = literals[self._choice] == self._literal
         return active
 
     # --- the remaining orders -----------------------------------------------------------------------
 
     def _scheduled_literals(self) -> Ints:
-        """The literal of each choice that holds in a plausible execution order."""
+        """Return, for each choice, the literal that holds in a plausible execution order."""
         graph, choices, spans = self._graph, self._choices, self._spans(self._edges)
         if self._time == _REAL_TIME:  # real time gives nearly the same order at no cost
             positions = graph.times[spans.begun] + graph.times[spans.written]
@@ -244,7 +247,7 @@ class _Search:
         return np.where(self._known_literals != 0, self._known_literals, literals)
 
     def _solve(self) -> list[list[int]] | None:
-        """Cycles of which every order closes one, as indexes of edges; None if an order closes none."""
+        """Return cycles (as edge indexes) that rule out every order, or None if an order is valid."""
         from pysat.solvers import Solver
 
         literals = self._known_literals.copy()
@@ -272,7 +275,7 @@ class _Search:
         return None
 
     def _blocking_clause(self, cycle: Iterable[int]) -> list[int]:
-        """The clause that forbids a cycle: one of its literals must hold."""
+        """Return the clause that forbids a cycle."""
         literals = {int(self._literal[edge]) for edge in cycle}
         return [
             -literal
@@ -281,7 +284,7 @@ class _Search:
         ]
 
     def _closed_cycles(self, literals: Ints) -> list[list[int]]:
-        """Cycles that these choices close, each with few choices."""
+        """Return cycles that these choices close, preferring cycles that involve few choices."""
         graph = self._graph
         active = np.flatnonzero(self._active_edges(literals))
         active = active[graph.part(active).on_cycles()]
@@ -296,16 +299,17 @@ class _Search:
             if cycles and paths.visits > _VISITS_MAX:
                 break
             path = paths.cheapest_path(int(graph.target[edge]), int(graph.source[edge]))
-            assert path is not None  # both lie in one component
+            assert path is not None  # both endpoints are in the same component
             cycle = [edge, *path]
             cycles.setdefault(tuple(self._blocking_clause(cycle)), cycle)
-        assert cycles, "what is known contradicts itself, and that was not noticed"
+        assert cycles, "the known edges contain a cycle that was not detected earlier"
         return list(cycles.values())
 
-    # --- the reason ---------------------------------------------------------------------------------
+    # --- the proof
+    # ----------------------------------------------------------------------------------
 
     def _known_cycle(self) -> list[int]:
-        """A short cycle that follows from known edges."""
+        """Return a short cycle that follows from the known edges."""
         graph = self._graph
         active = np.flatnonzero(self._active_edges(self._known_literals))
         active = active[graph.part(active).on_cycles()]
@@ -319,12 +323,12 @@ class _Search:
         return min(cycles, key=lambda cycle: int(self._price[cycle].sum()))
 
     def _proof(self, cycles: list[list[int]]) -> Reason:
-        """The cycles, and those that refute the opposite of each derived order that they need."""
+        """Extend the cycles with those that justify the derived orders, and minimize the set."""
         active = np.flatnonzero(self._active_edges(self._known_literals))
         rounds = self._round[self._choice[active]]
         paths = _PathFinder(self._graph, active, self._price[active], rounds)
         explained = {0}
-        for cycle in cycles:  # grows meanwhile
+        for cycle in cycles:  # the list grows during the loop
             for literal in {int(self._literal[edge]) for edge in cycle} - explained:
                 if self._known_literals[abs(literal)] == literal:
                     explained.add(literal)
@@ -335,7 +339,7 @@ class _Search:
         return tuple(self._steps_of(cycles[index]) for index in _minimal_core(clauses))
 
     def _refutation(self, literal: int, paths: _PathFinder) -> list[int]:
-        """The cycle that a choice would have closed when the opposite choice was derived."""
+        """Return the cycle that ruled out a literal when its negation was derived."""
         graph, round_number = self._graph, int(self._round[abs(literal)])
         candidates = []
         for edge in np.flatnonzero(self._literal == literal).tolist():
@@ -348,7 +352,7 @@ class _Search:
         return min(candidates)[1]
 
     def _steps_of(self, cycle: list[int]) -> tuple[Step, ...]:
-        """The steps of a cycle, each with the version order that it depends on."""
+        """Return the steps of a cycle, each with the version order that it depends on."""
         edges, choices, chains = self._edges, self._choices, self._chains
         columns = self._graph.edge[cycle].tolist(), self._literal[cycle].tolist()
         literals = dict(zip(*columns, strict=True))
@@ -368,7 +372,7 @@ class _Search:
 
 
 class _PathFinder:
-    """Finds cheapest paths over some edges of a graph.
+    """Finds cheapest paths in a subset of a graph's edges.
 
     Args:
         edges: the indexes of the edges.
@@ -386,7 +390,7 @@ class _PathFinder:
         self.visits = 0
 
     def cheapest_path(self, start: int, goal: int, round_number: int = 1) -> list[int] | None:
-        """The indexes of the edges of a cheapest path, of edges derived before ``round_number``."""
+        """Return a cheapest path as edge indexes, using edges derived before ``round_number``."""
         cost = {start: 0}
         edge_to: dict[int, tuple[int, int]] = {}
         queue = [(0, start)]
@@ -413,7 +417,7 @@ class _PathFinder:
 
 
 def _unsat_core(clauses: list[list[int]]) -> list[int]:
-    """Indexes of some clauses that contradict each other."""
+    """Return the indexes of an unsatisfiable subset of the clauses."""
     from pysat.solvers import Solver
 
     literal_max = max((abs(literal) for clause in clauses for literal in clause), default=0)
@@ -425,7 +429,7 @@ def _unsat_core(clauses: list[list[int]]) -> list[int]:
 
 
 def _minimal_core(clauses: list[list[int]]) -> list[int]:
-    """Indexes of a minimal set of clauses that contradict each other."""
+    """Return the indexes of a minimal unsatisfiable subset of the clauses."""
     core = _unsat_core(clauses)
     for index in sorted(core, key=lambda index: -len(clauses[index])):
         others = [other for other in core if other != index]

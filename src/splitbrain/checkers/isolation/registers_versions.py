@@ -1,8 +1,8 @@
-"""Known version orders of registers, as edges between transactions.
+"""The known version orders of registers, as edges between transactions.
 
-Where no update may be lost, a transaction that read a value and replaced it wrote the next version.  So
-the versions of a key form *chains*.  The chain of the initial state is the first one, and the order of
-the others is unknown.
+If lost updates are forbidden, a transaction that read a value and overwrote it must have written
+the next version. The versions of a key therefore form *chains*. The chain that starts with the
+initial state comes first, and the order of the others is unknown.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from typing import Final
 import msgspec
 import numpy as np
 
-from splitbrain.checkers.isolation.appends import Violation, shown
+from splitbrain.checkers.isolation.appends import Violation, json_excerpt
 from splitbrain.checkers.isolation.components import (
     Ints,
     Mask,
@@ -36,13 +36,13 @@ from splitbrain.checkers.isolation.graph import (
 from splitbrain.checkers.isolation.registers import INITIAL, OutOfBudget, Registers, written
 
 _REAL_TIME: Final = 2
-"""Real time, as in ``cycles``."""
+"""The number of the real-time order, as defined in ``cycles``."""
 PAIR_BYTES: Final = 1_000
-"""Memory for a pair of chains of unknown order, with everything derived from it."""
+"""The memory needed for an unordered pair of chains and everything derived from it."""
 
 
 def known_graph(registers: Registers) -> GraphBuilder:
-    """Edges from observed writes, from time, and from assumed version orders."""
+    """Collect the edges implied by observed writes, time orders and assumed version orders."""
     builder = GraphBuilder(invocations(registers.transactions))
     writer, reader, read_key = registers.read_from, registers.read_by, registers.read_key
     older, newer, key = registers.older, registers.newer, registers.ordered
@@ -63,10 +63,10 @@ class Chains(msgspec.Struct, frozen=True, eq=False):
 
     Attributes:
         key: the number of the key.
-        first: the writer of the first version,
-        last: and of the last one.
-        end: a stop after all readers of the last version that did not replace it; -1 if there are
-            none.
+        first: the writer of the first version.
+        last: the writer of the last version.
+        end: a stop that follows all readers of the last version that did not overwrite it, or -1 if
+            there are none.
     """
 
     key: Ints
@@ -79,9 +79,9 @@ class Chains(msgspec.Struct, frozen=True, eq=False):
 
 
 def add_chains(builder: GraphBuilder, registers: Registers) -> Chains:
-    """Add the edges that follow from chains alone; returns the chains whose order is unknown."""
+    """Add the edges that the chains imply, and return the chains whose order is unknown."""
     keys, is_first = len(registers.keys), registers.read_first
-    # Versions are sorted by writer and key, the initial ones first.
+    # Versions are sorted by writer and key, with the initial versions first.
     codes = np.sort((registers.write_by + 1) * keys + registers.write_key)
     codes = np.concatenate((np.arange(keys), codes))
     writer, version_key = codes // keys - 1, codes % keys
@@ -124,16 +124,19 @@ def add_chains(builder: GraphBuilder, registers: Registers) -> Chains:
 
 
 class Choices(msgspec.Struct, frozen=True, eq=False):
-    """Edges that exist if one chain precedes another of its key.
+    """Conditional edges, which exist if one chain precedes another chain of the same key.
+
+    Choices are numbered from 1, so index 0 of ``first`` and ``second`` is unused.
 
     Attributes:
-        first: the first chain of each choice,
-        second: and its second chain.  Choices are numbered from 1; the entry at 0 has no meaning.
-        source: the source of each edge,
-        target: its target,
-        kind: WW or RW,
-        key: the number of its key,
-        literal: the choice under which it exists; negative if the second chain must precede the first.
+        first: the first chain of each choice.
+        second: the second chain of each choice.
+        source: the source of each edge.
+        target: the target of each edge.
+        kind: WW or RW.
+        key: the number of each edge's key.
+        literal: the choice under which each edge exists. It is negative if the second chain must
+            precede the first.
     """
 
     first: Ints
@@ -148,10 +151,10 @@ class Choices(msgspec.Struct, frozen=True, eq=False):
 def add_choices(
     builder: GraphBuilder, registers: Registers, chains: Chains, time: int, memory: int
 ) -> Choices:
-    """A choice for each pair of chains of a key; with real time only for pairs that it does not order.
+    """Create a choice for each pair of chains of a key, unless real time applies and orders them.
 
     Raises:
-        OutOfBudget: the choices take more than ``memory``.
+        OutOfBudget: the choices would need more than ``memory`` bytes.
     """
     count = len(chains.key)
     ends = np.searchsorted(chains.key, chains.key, side="right")
@@ -163,7 +166,7 @@ def add_choices(
 
 
 def choices_between(chains: Chains, first: Ints, second: Ints) -> Choices:
-    """A choice for each pair of chains, which are given by their indexes."""
+    """Create a choice for each given pair of chain indexes."""
     number = np.arange(1, len(first) + 1)
     edge_columns = []
     for before, after, sign in ((first, second, 1), (second, first, -1)):
@@ -180,9 +183,9 @@ def choices_between(chains: Chains, first: Ints, second: Ints) -> Choices:
 def _add_realtime_order(
     builder: GraphBuilder, registers: Registers, chains: Chains, ends: Ints
 ) -> Ints:
-    """Connect readers of a chain's last version to the chains that began after its end.
+    """Connect the readers of a chain's last version to the chains that began after it ended.
 
-    Returns the first such chain for each chain.
+    Return the first such chain for each chain.
     """
     invoke, end = builder.invoke, column(registers.transactions, "end")
     stride = max(invoke.max(initial=0), end.max(initial=0)) + 2
@@ -202,23 +205,20 @@ def _add_realtime_order(
 
 
 ASSUMPTIONS: Final = {
-    "process": "no client accesses an older version of a key than it had read or written before",
-    "realtime": "no transaction accesses an older version of a key than one that was acknowledged "
-    "before it began",
+    "process": "no client accesses an older version of a key than one it has read or written",
+    "realtime": "no transaction accesses an older version of a key than one acknowledged "
+    "before the transaction began",
 }
 
 _Visit = tuple[int, int, int, int]
-"""A key, a transaction, and the writers of the versions at which it entered and left the key."""
+"""A key, a transaction, and the writers of the first and last versions that it accessed."""
 
 
 def assuming(registers: Registers, names: Collection[str]) -> Registers:
-    """The registers with the assumed version orders; cyclic orders become findings.
+    """Add the named ``ASSUMPTIONS`` as version orders, and report cyclic orders as violations.
 
-        process   no client accesses an older version of a key than it had read or written before
-        realtime  nobody accesses an older version than a transaction that was acknowledged before
-
-    A transaction enters a key at the version that it read or wrote first, and leaves it at the one
-    that it wrote last, or else read.
+    A transaction enters a key at the first version that it read or wrote. It leaves the key at the
+    last version that it wrote or, if it wrote none, at the version that it read.
     """
     pairs: set[tuple[int, int, int]] = set()
     for key, visits in groupby(_visits(registers), key=lambda visit: visit[0]):
@@ -242,7 +242,7 @@ def assuming(registers: Registers, names: Collection[str]) -> Registers:
 
 
 def _visits(registers: Registers) -> Iterator[_Visit]:
-    """The accesses of each transaction to each key, sorted by key and invocation."""
+    """Yield the accesses of each transaction to each key, sorted by key and invocation."""
     visits: dict[tuple[int, int], tuple[int, int]] = {}
     columns = registers.read_by, registers.read_key, registers.read_from
     for txn, key, source in tuples(*(each[registers.read_first] for each in columns)):
@@ -268,7 +268,7 @@ def _client_order_pairs(
 
 
 def _realtime_pairs(registers: Registers, visits: list[_Visit]) -> set[tuple[int, int, int]]:
-    """Pairs with the latest completed accesses only: earlier ones are older anyway."""
+    """Pair each access with the latest completed accesses, which imply the earlier ones."""
     events = []
     for key, txn, first, last in visits:
         transaction = registers.transactions[txn]
@@ -289,8 +289,8 @@ def _realtime_pairs(registers: Registers, visits: list[_Visit]) -> set[tuple[int
 def _cyclic_versions(
     registers: Registers, ordered: tuple[Ints, Ints, Ints]
 ) -> Iterator[Violation]:
-    """One finding for each key whose versions form a cycle."""
-    import networkx as nx  # takes long to load
+    """Yield one violation for each key whose versions form a cycle."""
+    import networkx as nx  # slow to import
 
     key, older, newer = ordered
     codes = key * (len(registers.transactions) + 1) + 1
@@ -303,7 +303,9 @@ def _cyclic_versions(
         of_key, name = on_cycle & (key == number), registers.keys[number]
         graph = nx.DiGraph(tuples(older[of_key], newer[of_key]))
         cycle = [version for version, _ in nx.find_cycle(graph)]
-        values = [shown(written(registers, version, number)) for version in (*cycle, cycle[0])]
+        values = [
+            json_excerpt(written(registers, version, number)) for version in (*cycle, cycle[0])
+        ]
         writers = tuple(version for version in cycle if version != INITIAL)
-        text = f"key {name} held {' before '.join(values)}"
+        text = f"the assumed version order of key {name} is cyclic: {' before '.join(values)}"
         yield Violation("cyclic-versions", name, writers, text)

@@ -1,16 +1,16 @@
-"""Weak isolation levels of registers, each decided by one rule.
+"""Decides the weak isolation levels of registers, each with a single rule.
 
-Transaction T3 reads key x from T1.  If T2 also wrote x and is visible to T3, then T2's version precedes
-T1's.  The levels differ in what is visible:
+Suppose that T3 reads key x from T1. If T2 also wrote x and is visible to T3, then T2's version must
+precede T1's. The levels differ in when T2 is visible to T3:
 
-    monotonic atomic view  T3 had read a write of T2 before it read x
+    monotonic atomic view  T3 read a write of T2 before it read x
     read atomic            T3 read a write of T2
     causal                 there is a path of reads from T2 to T3
 
-In the ``strong-session`` variants of the last two, earlier transactions of a client are visible to
-later ones.  A level holds exactly if these version orders, the reads, and for sessions the client
-orders form no cycle.  (Biswas and Enea, On the complexity of checking transactional consistency;
-Møldrup and Pavlogiannis, AWDIT.)
+In the ``strong-session`` variants of the last two, a client's earlier transactions are also visible
+to its later ones. A level holds if and only if these version orders, the reads and (for sessions)
+client order form no cycle. See Biswas and Enea, "On the complexity of checking transactional
+consistency", and Møldrup and Pavlogiannis, "AWDIT".
 """
 
 from __future__ import annotations
@@ -42,17 +42,17 @@ from splitbrain.checkers.isolation.registers import (
 
 _BATCH: Final = 1 << 20
 _PAIR_BYTES: Final = 100
-"""Memory for a pair of a read and a write of its key."""
+"""The memory needed for a pair of a read and a write to the same key."""
 
 
 class Orders(msgspec.Struct, frozen=True, eq=False):
-    """Pairs of writes to one key in the order that a third transaction's reads imply.
+    """Pairs of writes to one key, in the order that a third transaction's reads imply.
 
     Attributes:
-        before: the writer of the older version,
-        after: and of the newer one; INITIAL if the order is impossible.
+        before: the writer of the older version.
+        after: the writer of the newer version. If this is INITIAL, the order is impossible.
         key: the number of the key.
-        reader: the transaction that read the newer version and could see the older one.
+        reader: the transaction that read the newer version while the older one was visible to it.
     """
 
     before: Ints
@@ -62,13 +62,13 @@ class Orders(msgspec.Struct, frozen=True, eq=False):
 
 
 def monotonic(registers: Registers) -> Orders:
-    """Orders that follow from what a transaction had read before it read the key."""
+    """Return the orders implied by what each transaction had read before it read a key."""
     read, writer, first_read = _reads_of_known_writers(registers)
     return _orders(registers, read[read > first_read], writer[read > first_read])
 
 
 def atomic(registers: Registers, *, sessions: bool) -> Orders:
-    """Orders that follow from all reads of a transaction, and with ``sessions`` from client order."""
+    """Return the orders implied by all reads of a transaction, and optionally by client order."""
     read, writer, _ = _reads_of_known_writers(registers)
     if sessions:
         own_read, own_writer = _session_writes(registers)
@@ -77,7 +77,7 @@ def atomic(registers: Registers, *, sessions: bool) -> Orders:
 
 
 def _session_writes(registers: Registers) -> tuple[Ints, Ints]:
-    """Reads of keys that the same client had written before, and its last transaction that did."""
+    """Return the reads of keys that the same client wrote earlier, and the last such writer."""
     keys, count = len(registers.keys), len(registers.transactions)
     process, is_acknowledged = clients(registers)
     acknowledged = is_acknowledged[registers.write_by]
@@ -93,7 +93,7 @@ def _session_writes(registers: Registers) -> tuple[Ints, Ints]:
 
 
 def _orders(registers: Registers, read: Ints, writer: Ints) -> Orders:
-    """The orders that follow from some reads, each with a visible writer of its key."""
+    """Return the orders implied by the given reads, each paired with a visible writer of its key."""
     after = registers.read_from[read]
     is_other = after != writer
     read = read[is_other]
@@ -102,9 +102,10 @@ def _orders(registers: Registers, read: Ints, writer: Ints) -> Orders:
 
 
 def _reads_of_known_writers(registers: Registers) -> tuple[Ints, Ints, Ints]:
-    """Reads of keys that were written by a transaction from which the reader also read.
+    """Find reads of keys written by a transaction that the reader also read from.
 
-    Returns the index of each read, that transaction, and the index of the first read from it.
+    Return the index of each such read, the writing transaction, and the index of the reader's first
+    read from that transaction.
     """
     keys, count = len(registers.keys), len(registers.transactions)
     reads_of_writes = np.flatnonzero(registers.read_from != INITIAL)
@@ -121,7 +122,7 @@ def _reads_of_known_writers(registers: Registers) -> tuple[Ints, Ints, Ints]:
     reads = np.searchsorted(read_codes, [reader * keys, (reader + 1) * keys])
     fewer_writes = writes[1] - writes[0] <= reads[1] - reads[0]
 
-    # Look up the smaller of two sets in the other: the keys that it wrote, or the keys that were read.
+    # Intersect the written keys with the read keys by looking up the smaller set in the larger.
     pair, index = spread(writes[0][fewer_writes], writes[1][fewer_writes])
     pair = np.flatnonzero(fewer_writes)[pair]
     wanted = reader[pair] * keys + write_codes[index] % keys
@@ -143,10 +144,10 @@ def _reads_of_known_writers(registers: Registers) -> tuple[Ints, Ints, Ints]:
 
 
 def causal_by_reads(registers: Registers, before: tuple[Ints, Ints], budget: Budget) -> Orders:
-    """Orders that follow from paths of reads; ``before`` has their sources and targets.
+    """Return the orders implied by paths of reads, whose sources and targets are in ``before``.
 
     Raises:
-        OutOfBudget: there are too many pairs of a read and a write of its key.
+        OutOfBudget: there are too many pairs of a read and a write to the same key.
     """
     order = np.argsort(registers.write_key, kind="stable")
     ends = np.searchsorted(registers.write_key[order], np.arange(len(registers.keys) + 1))
@@ -161,13 +162,13 @@ def causal_by_reads(registers: Registers, before: tuple[Ints, Ints], budget: Bud
 
 
 def causal(registers: Registers, before: tuple[Ints, Ints], budget: Budget) -> Orders:
-    """Orders that follow from paths of reads and client order.
+    """Return the orders implied by paths of reads and client order.
 
     Args:
-        before: sources and targets of reads and client order, which have no cycle.
+        before: the sources and targets of the read and client-order edges, which must be acyclic.
 
     Raises:
-        OutOfBudget: the time or memory is used up.
+        OutOfBudget: the time or memory budget ran out.
     """
     count = len(registers.transactions)
     sessions = sessions_of(registers)
@@ -199,10 +200,10 @@ def _latest_writes(
     low: int,
     budget: Budget,
 ) -> Iterator[tuple[Ints, Ints, Ints, Ints]]:
-    """For each read and session, the last write of the key in the session that reaches the reader.
+    """For each read and session, yield the session's last write to the key that reaches the reader.
 
-    Writes that reach the observed write are left out.  ``clock`` says how much of each session from
-    ``low`` on reaches a transaction, itself included.
+    Writes that reach the observed write are omitted. ``clock`` holds, for each session from ``low``
+    on, the last position that reaches or equals a transaction.
     """
     (session, position), stride = session_positions, len(registers.transactions) + 1
     session_count = int(session.max(initial=0)) + 1

@@ -1,9 +1,10 @@
-"""A version order of unread appends by which a history has snapshot isolation.
+"""Searches for an order of unread appends under which a history satisfies snapshot isolation.
 
-Under snapshot isolation one of two transactions that append to a key commits before the other begins.
-Reads show which one.  Where nobody read, any order that closes no cycle will do.  The search starts
-with the order in which the transactions ran.  If that closes a cycle, the other dependencies show a
-transaction that began before one ahead of it committed.  This pair is reversed, and the search goes on.
+Under snapshot isolation, if two transactions append to the same key, one must commit before the
+other begins. Reads reveal which one came first. For appends that were never read, any order that
+closes no cycle is acceptable. The search starts with the order in which the transactions ran. If
+that order closes a cycle, the other dependencies identify a transaction that began before a
+supposedly earlier one committed. The search swaps that pair and continues.
 """
 
 from __future__ import annotations
@@ -21,15 +22,16 @@ from splitbrain.checkers.isolation.graph import WW, Edges, with_edges
 
 _ROUNDS_MAX: Final = 20
 _VISITS_MAX: Final = 5_000_000
-"""About how many edges the search may visit."""
+"""The approximate number of edges that the search may visit."""
 
 
 class Order(msgspec.Struct, frozen=True):
     """The result of the search.
 
     Attributes:
-        overlap: two transactions that appended to one key, and each began before the other committed,
-            so no order exists; None if that was not shown either.
+        fits: whether a valid order was found.
+        overlap: two concurrent transactions that appended to the same key, which proves that no
+            valid order exists. None if no such pair was found.
     """
 
     fits: bool
@@ -37,7 +39,7 @@ class Order(msgspec.Struct, frozen=True):
 
 
 def search_order(edges: Edges, appends: Appends, time: int) -> Order:
-    """Search for an order; ``time`` as in ``cycles``."""
+    """Search for a valid order. ``time`` is the time order, as defined in ``cycles``."""
     search = _Search(edges, appends, time)
     return Order(search.finds_order(), search.overlap)
 
@@ -69,7 +71,7 @@ class _Search:
         return False
 
     def _learn(self, components: Ints, source: Ints, target: Ints) -> bool:
-        """Correct the orders that close cycles; False if that was impossible or changed nothing."""
+        """Correct the orders that close cycles. Return False if no progress was possible."""
         begins, edges = rows(len(components), source)
         targets = target[edges].tolist()
         commits, component = self._edges.size, components.tolist()
@@ -119,9 +121,9 @@ class _Search:
 
 
 def _committed_by_time(appends: Appends, observed: Mask, appenders: Ints) -> list[int]:
-    """The transactions that certainly committed, sorted by the middle of their run time.
+    """Return the transactions known to have committed, sorted by the midpoint of their execution.
 
-    A transaction with an unknown outcome committed if it was ``observed``.
+    A transaction with an unknown outcome is known to have committed if it was ``observed``.
     """
     times = []
     for number in appenders.tolist():
@@ -132,7 +134,7 @@ def _committed_by_time(appends: Appends, observed: Mask, appenders: Ints) -> lis
 
 
 def _arrange(order: list[int], pairs: set[tuple[int, int]]) -> list[int] | None:
-    """Reorder so that all ``pairs`` are respected; None if they contradict each other."""
+    """Reorder to respect all ``pairs``, or return None if they contradict each other."""
     remaining, new_order = list(order), []
     while remaining:
         candidates = (

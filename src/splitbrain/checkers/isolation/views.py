@@ -1,24 +1,25 @@
 """Levels between read committed and snapshot isolation, defined by which writes must be visible.
 
-Once a transaction reads a write of T, it must see these writes, too:
+Once a transaction reads a write of T, it must also see the following writes:
 
     monotonic-atomic-view        all writes of T, in later reads
     read-atomic                  all writes of T
-    causal                       and those of all transactions that T depends on
-    update-atomic                as read-atomic, and those of earlier writers of the keys that it writes
-    parallel-snapshot-isolation  as causal, and those of these writers
-    consistent-view              the same
-    strong-session-...           also those of earlier transactions of its client
+    causal                       all writes of T and of the transactions that T depends on
+    update-atomic                as read-atomic, plus earlier writers of the keys that it writes
+    parallel-snapshot-isolation  as causal, plus earlier writers of the keys that it writes
+    consistent-view              as parallel-snapshot-isolation
+    strong-session-...           additionally, the earlier transactions of its client
 
-A read that misses one of these writes violates the level.  So a level holds if no path leads from a
-missed write to the read that missed it, over edges from each transaction to those that see it.  Each
-transaction is two vertices, as in ``cycles``: it reads at its begin and becomes visible at its commit.
-Where visibility is not transitive, no edge leads from its begin to its commit.
+A read that misses one of these writes violates the level. In a graph with edges from each
+transaction to those that see it, a level therefore holds if no path leads from a missed write to
+the read that missed it. As in ``cycles``, each transaction has two vertices: it reads at its begin
+and becomes visible at its commit. If visibility is not transitive, there is no edge from the begin
+to the commit.
 
-``prefix`` and ``cursor-stability`` need no such paths, as a plain cycle decides them.
+``prefix`` and ``cursor-stability`` are decided by a plain cycle search instead.
 
-These levels are decided only where read committed holds, so that the version order is known, and only
-for transactions on cycles, as every such violation is a cycle.
+These levels are decided only if read committed holds, which ensures that the version order is
+known. Only transactions on cycles are examined, because every such violation is a cycle.
 """
 
 from __future__ import annotations
@@ -54,34 +55,34 @@ from splitbrain.checkers.isolation.graph import (
 from splitbrain.checkers.isolation.levels import SESSIONS, VIEWS
 
 _BYTES: Final = 1 << 26
-"""Memory for the bit sets of reachable vertices."""
+"""The memory limit for the bit sets of reachable vertices."""
 _BATCH: Final = 1 << 13
-"""How many missed writes are checked at once."""
+"""The number of missed writes checked in one batch."""
 _VISITS_MAX: Final = 5_000_000
-"""How many edges may be visited to prove one level."""
+"""The maximum number of edge visits for proving one level."""
 _ORDERS_MAX: Final = 500
-"""How many orders of unread appends are tried in one component."""
+"""The maximum number of orders of unread appends to try in one component."""
 _VERSIONS_MAX: Final = 50_000
-"""How many versions all tried orders of a component may have together."""
+"""The maximum total number of versions across all orders tried in one component."""
 _COMPONENTS_MAX: Final = 200
-"""How many components with unread appends are decided."""
+"""The maximum number of components with unread appends to decide."""
 _UNREAD_MAX: Final = 100
-"""The largest number of unread appends to one key whose order is searched."""
+"""The maximum number of unread appends to one key for which an order is searched."""
 _EXPLAINED_MAX: Final = 2
-"""For how many reads that missed a visible write a shortest cycle is searched."""
+"""The maximum number of violating reads for which a shortest cycle is searched."""
 _QUICK_MAX: Final = 5_000
-"""How many transactions may lie on cycles if the search must not take long."""
+"""The maximum number of transactions on cycles for a search that must be quick."""
 
 Overlap = tuple[int, int]
-"""Two transactions that appended to one key although neither could see the other."""
+"""Two transactions that appended to the same key although neither could see the other."""
 
 
 class Views(msgspec.Struct, frozen=True):
     """The result for several levels.
 
     Attributes:
-        broken: for each violated level what violates it.
-        undecided: levels without a result; all others hold.
+        broken: the violation of each violated level.
+        undecided: the levels without a result. All other levels hold.
     """
 
     broken: Mapping[str, Cycle | Overlap]
@@ -89,11 +90,11 @@ class Views(msgspec.Struct, frozen=True):
 
 
 class _Rule(msgspec.Struct, frozen=True):
-    """Which transactions are visible, besides those whose writes were read.
+    """Defines which transactions are visible, in addition to those whose writes were read.
 
     Attributes:
-        earlier_writers: earlier writers of the same keys are visible.
-        sessions: earlier transactions of the same client are visible.
+        earlier_writers: whether earlier writers of the same keys are visible.
+        sessions: whether earlier transactions of the same client are visible.
     """
 
     transitive: bool
@@ -113,24 +114,24 @@ _RULES: Final[Mapping[str, _Rule]] = {
 
 
 class _Conflicts(msgspec.Struct, frozen=True, kw_only=True, eq=False):
-    """Transactions on cycles, with their writes and the writes that they missed.
+    """The transactions on cycles, with their writes and the writes that they missed.
 
-    A key is split by component, because dependencies between components close no cycle.
+    Each key is split by component, because dependencies between components cannot close a cycle.
 
     Attributes:
-        graph_txn: the number of each transaction in the whole graph,
-        times: roughly when it happened,
-        component: and its component.
-        before: of each pair of consecutive transactions of a client the first,
-        after: and the second.
-        writer: the transaction of each version, in version order,
-        key: the number of its key, ascending,
-        graph_key: and the number of the key in the whole graph.
-        unread: for each key with several versions of unknown order the indexes of these versions.
-        reader: the transaction of each read, in the order of the reads,
-        read_key: the number of the key in the whole graph,
-        read_from: the writer of the version that it read, or -1,
-        first_missed: and the first version that it did not see, or -1.
+        graph_txn: the number of each transaction in the whole graph.
+        times: the approximate time of each transaction.
+        component: the component of each transaction.
+        before: the first of each pair of consecutive transactions of a client.
+        after: the second of each such pair.
+        writer: the transaction that wrote each version, in version order.
+        key: the number of each version's key, in ascending order.
+        graph_key: the number of each version's key in the whole graph.
+        unread: for each key with several versions in unknown order, the indexes of those versions.
+        reader: the transaction of each read, in execution order.
+        read_key: the number of each read's key in the whole graph.
+        read_from: the writer of the version that each read observed, or -1.
+        first_missed: the first version that each read did not see, or -1.
     """
 
     graph_txn: Ints
@@ -148,7 +149,7 @@ class _Conflicts(msgspec.Struct, frozen=True, kw_only=True, eq=False):
     first_missed: Ints
 
     def component_conflicts(self, number: int) -> _Conflicts:
-        """The transactions, versions and reads of one component."""
+        """Return the transactions, versions and reads of one component."""
         in_component = self.component == number
         new_txn: Ints = np.append(np.cumsum(in_component) - 1, -1)
         versions, reads = in_component[self.writer], in_component[self.reader]
@@ -172,13 +173,13 @@ class _Conflicts(msgspec.Struct, frozen=True, kw_only=True, eq=False):
     def visibility(
         self, rule: _Rule, ordered_pairs: Sequence[tuple[int, int]] = ()
     ) -> _Visibility:
-        """Which transactions see each other, and which writes each read missed.
+        """Build the graph of which transactions see each other and which writes each read missed.
 
-        ``ordered_pairs`` are pairs of unread versions in the order that is tried.
+        ``ordered_pairs`` are pairs of unread versions in the order being tried.
         """
         writer, graph_key = self.writer, self.graph_key
         builder = GraphBuilder(self.times)
-        # The tail of a version leads to its writer and to those of all later versions of its key.
+        # The tail stop of a version leads to its writer and to the writers of all later versions.
         rw_tails = builder.stops(len(writer), self.times[writer])
         same_key = self.key[1:] == self.key[:-1]
         misses, sees = self.first_missed >= 0, self.read_from >= 0
@@ -214,9 +215,9 @@ class _Conflicts(msgspec.Struct, frozen=True, kw_only=True, eq=False):
         return _Visibility(builder.edges(()), rule)
 
     def fractured(self, *, later: bool) -> Cycle | None:
-        """A transaction that read one write of another and missed another write of it.
+        """Find a transaction that read one write of another transaction but missed a second one.
 
-        With ``later`` only writes count that were missed after the read.
+        If ``later`` is true, only writes that were missed after that read count.
         """
         writes = enumerate(tuples(self.writer, self.graph_key))
         versions = {write: version for version, write in writes}
@@ -242,7 +243,7 @@ def _conflicts(edges: Edges, versions: Versions, component: Ints) -> _Conflicts:
     key = np.concatenate((known_keys, unread_keys))
     included = component[writer] >= 0
     if version_count:
-        # A writer of both the last known version and an unread one has its position already.
+        # A transaction that wrote both the last known version and an unread one is already ordered.
         last = versions.writer[np.maximum(begin[key + 1] - 1, 0)]
         included[version_count:] &= (last != writer)[version_count:] | (
             begin[key] == begin[key + 1]
@@ -295,20 +296,20 @@ def _conflicts(edges: Edges, versions: Versions, component: Ints) -> _Conflicts:
 # --- each level -----------------------------------------------------------------------------------
 
 
-def judge_views(edges: Edges, versions: Versions, *, patient: bool) -> Views:
-    """Decide the levels of this file in a history that has read committed.
+def decide_views(edges: Edges, versions: Versions, *, patient: bool) -> Views:
+    """Decide the ``VIEWS`` levels for a history that satisfies read committed.
 
-    Without ``patient`` the levels stay undecided where very many transactions lie on cycles.
+    Unless ``patient`` is true, they stay undecided if very many transactions are on cycles.
     """
-    return _judge(edges, versions, VIEWS, _RULES, patient=patient)
+    return _decide(edges, versions, VIEWS, _RULES, patient=patient)
 
 
-def judge_sessions(edges: Edges, versions: Versions, *, patient: bool) -> Views:
-    """The same for levels that include client order, where strong-session-read-committed holds."""
-    return _judge(edges, versions, SESSIONS, _SESSION_RULES, patient=patient)
+def decide_sessions(edges: Edges, versions: Versions, *, patient: bool) -> Views:
+    """Decide the ``SESSIONS`` levels for a history that satisfies strong-session-read-committed."""
+    return _decide(edges, versions, SESSIONS, _SESSION_RULES, patient=patient)
 
 
-def _judge(
+def _decide(
     edges: Edges,
     versions: Versions,
     levels: Sequence[str],
@@ -335,7 +336,7 @@ def _judge(
         violations["cursor-stability"] = _shortest_cycle(updates, graph_of(updates, 3, 0))
         violations["monotonic-atomic-view"] = conflicts.fractured(later=True)
         violations["read-atomic"] = conflicts.fractured(later=False)
-        # These two differ only in anomalies of single reads.
+        # These two levels differ only in single-read anomalies.
         violations["consistent-view"] = violations.get("parallel-snapshot-isolation")
         if "parallel-snapshot-isolation" in undecided:
             undecided.add("consistent-view")
@@ -350,7 +351,7 @@ def _shortest_cycle(edges: Edges, graph: Graph) -> Cycle | None:
 
 
 def _update_graph(edges: Edges, versions: Versions) -> Edges:
-    """Dependencies by which each updater of a key precedes the writers that it did not see."""
+    """Build a graph in which each updater of a key precedes the writers that it did not see."""
     builder = GraphBuilder(edges.times[: edges.transactions])
     for kind in (WW, WR):
         of_kind = edges.kind == kind
@@ -364,7 +365,8 @@ def _update_graph(edges: Edges, versions: Versions) -> Edges:
         if number in versions.unread:
             updaters.setdefault(number, {})[txn] = None
     for number, txns in updaters.items():
-        for txn in list(txns)[:2]:  # two that must both be first are contradiction enough
+        # Two updaters that must both come first are already a contradiction
+        for txn in list(txns)[:2]:
             unread_writers = versions.unread[number]
             builder.add(RW, np.full(len(unread_writers), txn), unread_writers, number)
     return builder.edges(edges.keys)
@@ -378,10 +380,10 @@ class _Undecided(Exception):
 
 
 def _violation(conflicts: _Conflicts, rule: _Rule) -> Cycle | Overlap | None:
-    """A violation of a rule that exists in every order of the unread appends.
+    """Return a violation of the rule that exists in every order of the unread appends, if any.
 
     Raises:
-        _Undecided: the rule was not decided.
+        _Undecided: the search limits were exceeded.
     """
     cycle = conflicts.visibility(rule).violation(conflicts.graph_txn)
     if cycle is not None or not rule.earlier_writers or not conflicts.unread:
@@ -417,10 +419,10 @@ def _violation(conflicts: _Conflicts, rule: _Rule) -> Cycle | Overlap | None:
 
 
 def _orders(groups: Sequence[Sequence[int]]) -> Iterator[tuple[tuple[int, ...], ...]]:
-    """All combinations of orders of the groups.
+    """Yield every combination of one permutation per group.
 
-    ``itertools.product`` would create all orders first, which exhausts the memory for groups of a
-    dozen.
+    ``itertools.product`` would materialize all permutations first, which exhausts memory for groups
+    of a dozen elements.
 
     >>> next(_orders([range(3), range(100)]))[0], len(list(_orders([[1, 2], [3, 4, 5]])))
     ((0, 1, 2), 12)
@@ -444,7 +446,8 @@ class _Visibility:
     """Searches for paths from a missed write to the read that missed it.
 
     Args:
-        edges: from transactions to those that see them, and from reads to the writes that they missed.
+        edges: edges from each transaction to those that see it, and from each read to the writes
+            that it missed.
         rule: defines which transactions see each other.
     """
 
@@ -460,14 +463,14 @@ class _Visibility:
         )
 
     def is_consistent(self) -> bool:
-        """Whether no read misses a visible write, and the transactions can commit in some order."""
+        """Return whether a commit order exists and no read misses a visible write."""
         if graph_of(self._edges, 1, 0).components().max(initial=-1) >= 0:
             return False
         contradictions = self._contradictory_reads()
         return contradictions is not None and not contradictions
 
     def violation(self, names: Ints) -> Cycle | None:
-        """One of the shortest violations."""
+        """Return one of the shortest violations, if any."""
         cycles: list[Cycle] = []
         contradictions = self._contradictory_reads()
         assert contradictions is not None, "read committed does not hold"
@@ -479,7 +482,9 @@ class _Visibility:
         return renamed(cycles[0], names) if cycles else None
 
     def _contradictory_reads(self) -> list[int] | None:
-        """Edges where reads missed visible writes, or the first; None if a transaction sees itself.
+        """Return the first batch of edges at which a read missed a visible write.
+
+        Return None if visibility is cyclic.
 
         Raises:
             _Undecided: the search would take too long.

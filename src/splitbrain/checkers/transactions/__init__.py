@@ -1,1 +1,1 @@
-"""Checks transactions by their timestamps, the contents of the stores, and what clients observed."""
+"""Checks transactions against their timestamps, the stored records and the clients' observations."""

@@ -1,29 +1,32 @@
-"""The formats of what a transaction records in a history, and of a store's final dump.
+"""The formats of a transaction's record in a history, and of a store's final dump.
 
-**A footprint** is the ``ext`` of a transaction's completion, whatever its type.  The client's session
-fills it in while the transaction runs, so even one with an unknown outcome has its start timestamp:
+**A footprint** is the ``ext`` of a transaction's completion, whatever the outcome. The client's
+session fills it in while the transaction runs, so even a transaction with an unknown outcome has a
+start timestamp:
 
     {"start_ts": 7, "commit_ts": 12, "mode": "pessimistic", "primary": "a", "path": "2pc",
      "for_update_ts": {"a": 9},
      "steps": [["lock", "a", 1, 9, 4], ["get", "b", 2, 0, 3], ["put", "a", 5]]}
 
-Members of a **group** were committed as one transaction of the store.  Each read as of its own
-start_ts; their records have the group's (``group_ts``), and they share primary and commit_ts.
+The members of a **group** are committed as a single transaction in the store. Each member reads at
+its own start_ts, but their records carry the group's start_ts (``group_ts``), and they share a
+primary and a commit_ts.
 
-**Steps** are the requests to the system, in order, with keys and values as the system has them:
+**Steps** are the requests sent to the system, in order, with the keys and values that it stores:
 
     get     key, value, at, commit_ts        a plain read; ``at`` 0 means the start timestamp
     lock    key, value, at, commit_ts        a locking read, as of its for_update_ts
-    guard   key, -, at                       a lock whose reply had no value
+    guard   key, -, at                       a lock whose response had no value
     scan    [start, end, limit], [[key, value], ...], at     end "" and limit 0: unbounded
-    put     key, value                       also for an append: the whole new value
+    put     key, value                       for an append, the whole new value
     insert  key, value                       a put that requires the key to be absent
     delete  key
 
-``commit_ts`` is that of the version that was read, 0 if unknown.  The value None means absent.
+``commit_ts`` is the commit timestamp of the version that was read, or 0 if it is unknown. A value
+of None means that the key is absent.
 
-**A dump** is the value of an ok operation ``dump``: what one node holds at the end.  A stored value
-that cannot be decoded appears as {"undecodable": ...}, which nobody writes.
+**A dump** is the value of a successful ``dump`` operation, and holds the final contents of one
+node. A stored value that cannot be decoded appears as {"undecodable": ...}, which no client writes.
 """
 
 from __future__ import annotations
@@ -42,12 +45,12 @@ Isolation = Literal["snapshot", "read-committed", "serializable"]
 
 
 def within(key: str, start: str, end: str) -> bool:
-    """Whether a key lies in [start, end); end "" is unbounded."""
+    """Return whether a key is in [start, end). An empty ``end`` is unbounded."""
     return start <= key and (not end or key < end)
 
 
 class Step(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
-    """One request of a transaction, and its reply; see above."""
+    """One request of a transaction and its response, as described in the module docstring."""
 
     kind: Literal["get", "lock", "guard", "scan", "put", "insert", "delete"]
     key: Any
@@ -57,33 +60,33 @@ class Step(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
 
     @property
     def scanned(self) -> tuple[str, str]:
-        """The range that a scan covered: one that reached its limit ends with its last key."""
+        """The range that a scan covered. If it reached its limit, the range ends at its last key."""
         start, end, limit = self.key
         keys = [key for key, _ in self.value or ()]
         return start, max(keys) + "\0" if limit and len(keys) >= limit else end
 
 
 class Footprint(msgspec.Struct, omit_defaults=True, kw_only=True):
-    """What is known about one transaction; filled in while it runs.
+    """What is known about one transaction. The session fills it in while the transaction runs.
 
     Attributes:
-        start_ts: its start timestamp; 0 until it has one.
-        commit_ts: its commit timestamp; 0 if it neither wrote nor locked, or did not commit.  It means
-            nothing if the outcome is unknown.
-        mode: whether it locks keys before it writes them.
+        start_ts: the start timestamp, or 0 until one is assigned.
+        commit_ts: the commit timestamp, or 0 if the transaction did not commit or neither wrote nor
+            locked. It is meaningless if the outcome is unknown.
+        mode: whether the transaction locks keys before it writes them.
         isolation: the isolation level of its reads.
-        path: how it committed: ``2pc``, ``by-region``, ``parallel``, ``async``, ``1pc``, ``group``; ""
-            if unknown.
-        version: if not 0, it read as of this older timestamp, and wrote nothing.
-        read_from: ``stale`` if any replica could serve its reads; "" if not stated.
-        primary: the key whose record decides whether it committed.
-        for_update_ts: of each key that it locked until its commit, which leaves a record there (of kind
-            lock if it wrote nothing).
-        steps: its requests, in order.
-        prewritten_ns: when the reply to the last prewrite arrived, on the client's clock.
-        commit_asked_ns: when the commit timestamp was requested, on the same clock.
-        group_ts: if not 0, it was to be committed with others as one transaction of the store, which
-            has this start_ts and one primary and commit_ts for all of them.
+        path: the commit protocol (``2pc``, ``by-region``, ``parallel``, ``async``, ``1pc`` or
+            ``group``), or "" if unknown.
+        version: if nonzero, the transaction is read-only and read at this older timestamp.
+        read_from: ``stale`` if any replica could serve its reads, or "" if not specified.
+        primary: the key whose record decides whether the transaction committed.
+        for_update_ts: the lock timestamp of each key that stayed locked until the commit. The
+            commit leaves a record on each such key, of kind lock if the key was not written.
+        steps: the requests, in order.
+        prewritten_ns: when the response to the last prewrite arrived, by the client's clock.
+        commit_asked_ns: when the commit timestamp was requested, by the same clock.
+        group_ts: if nonzero, the start_ts of the group in which the transaction was to be
+            committed. The members share a primary and a commit_ts.
     """
 
     start_ts: int = 0
@@ -101,17 +104,17 @@ class Footprint(msgspec.Struct, omit_defaults=True, kw_only=True):
     group_ts: int = 0
 
     def ext(self) -> dict[str, Any]:
-        """The footprint as it is stored in a history."""
+        """Return the footprint in the form that is stored in a history."""
         return dict(msgspec.to_builtins(self))
 
     @property
     def read_ts(self) -> int:
-        """The timestamp of plain reads whose step has none."""
+        """The timestamp of plain reads whose step does not specify one."""
         return self.version or self.start_ts
 
     @property
     def record_ts(self) -> int:
-        """The start_ts of its locks and records."""
+        """The start_ts stored in the transaction's locks and records."""
         return self.group_ts or self.start_ts
 
 
@@ -119,9 +122,9 @@ class LockRecord(msgspec.Struct, frozen=True, array_like=True):
     """A lock that existed at the time of the dump.
 
     Attributes:
-        value: of a put; None if it is missing.
-        secondaries: on the primary of an async commit, all other keys that must be locked for it to be
-            committed; None if unknown.
+        value: the value of a put, or None if it is missing.
+        secondaries: for the primary of an async commit, the other keys that must be locked for the
+            transaction to count as committed. None if unknown.
     """
 
     key: str
@@ -136,11 +139,12 @@ class LockRecord(msgspec.Struct, frozen=True, array_like=True):
 
 
 class WriteRecord(msgspec.Struct, frozen=True, array_like=True):
-    """A commit or rollback record; a rollback's ``commit_ts`` is its start_ts.
+    """A commit or rollback record. A rollback's ``commit_ts`` equals its start_ts.
 
     Attributes:
-        value: of a put; None if it is missing.
-        overlapped_rollback: the rollback record of another transaction has the same key and timestamp.
+        value: the value of a put, or None if it is missing.
+        overlapped_rollback: whether the record also stands for another transaction's rollback at
+            the same key and timestamp.
     """
 
     key: str
@@ -152,17 +156,18 @@ class WriteRecord(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Part(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """One replica of one range of keys.
+    """One replica of one key range.
 
     Attributes:
-        region: the id of the range, which is from ``start`` to before ``end`` ("": unbounded).
-        applied: the index that it has applied.
-        fresh: it had applied all committed entries when it was dumped: it led, or asked the leader.
-        safe_point: older versions may have been garbage-collected.
-        archive: all commit records up to the safe point, including collected ones, as they were copied
-            before the collection; None if nobody copied them.
-        resolved_ts: if not 0, the locks of transactions that started until then were resolved before
-            the dump.
+        region: the ID of the range [start, end). An empty ``end`` is unbounded.
+        applied: the replica's applied index.
+        fresh: whether it had applied all committed entries when it was dumped, which it knew by
+            being the leader or by querying the leader.
+        safe_point: versions older than this may have been garbage-collected.
+        archive: all commit records up to the safe point, copied before garbage collection removed
+            them. None if no copy was made.
+        resolved_ts: if nonzero, the locks of all transactions that started at or before this
+            timestamp were resolved before the dump.
     """
 
     region: int = 1
@@ -178,7 +183,7 @@ class Part(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     @property
     def known_from(self) -> int:
-        """The dump has every commit record above this timestamp."""
+        """The timestamp above which the dump contains every commit record."""
         return self.safe_point if self.archive is None else 0
 
     def holds(self, key: str) -> bool:
@@ -192,15 +197,15 @@ class Dump(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     parts: tuple[Part, ...] = ()
 
     def plain(self) -> Mapping[str, Any]:
-        """The dump as it is stored in a history."""
+        """Return the dump in the form that is stored in a history."""
         return dict(msgspec.to_builtins(self))
 
 
 def dumps_of(history: History) -> Iterator[tuple[int, Dump]]:
-    """The last dump of each node with the index of its completion.
+    """Yield the last dump of each node, with the index of its completion.
 
     Raises:
-        ValueError: a dump does not have this format.
+        ValueError: a dump is malformed.
     """
     last: dict[str, tuple[int, Dump]] = {}
     for op in history:
@@ -208,6 +213,6 @@ def dumps_of(history: History) -> Iterator[tuple[int, Dump]]:
             try:
                 dump = msgspec.convert(op.value, Dump)
             except msgspec.ValidationError as error:
-                raise ValueError(f"event {op.index}: no dump: {error}") from error
+                raise ValueError(f"event {op.index}: invalid dump: {error}") from error
             last[dump.node] = (op.index, dump)
     yield from last.values()

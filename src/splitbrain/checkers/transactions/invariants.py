@@ -1,41 +1,45 @@
-"""White-box invariants of Percolator, checked on final dumps and the timestamps of clients.
+"""White-box invariants of Percolator, checked against final dumps and the clients' timestamps.
 
-    I1   a key has at most one lock, or only shared ones
-    I2   start < commit; the commits of a key differ; no writer checked for conflicts before an earlier
-         commit of its key (if the history has the writer)
-    I3   no key has both a commit and a rollback of one transaction
-    I4   a transaction's commit records have one timestamp, the same as its client received; if a
-         secondary has a record, so has the primary, or it has a lock of an async commit (if the
-         history has the primary)
-    I5   each put, and each lock of a put, has the value that its transaction wrote
-    I6   no version was committed between the one that a snapshot read saw and the read's timestamp
-    I7   plain two-phase commit requests the commit timestamp after the reply to the last prewrite
-         (if the client records both times)
-    I8   a timestamp that was received before another was requested is smaller; all are unique:
-         ``timestamp`` operations and starts
-    I9   acknowledged commits are stored: the primary's record, or for async each key's record or lock
-    I10  transactions whose locks were resolved have no lock left (dumps with ``resolved_ts``)
-    I11  replicas at one applied index have the same locks and records
+    I1   A key has at most one lock, unless all of its locks are shared.
+    I2   start_ts < commit_ts, the commits of a key have distinct timestamps, and each writer in
+         the history checked for conflicts after the previous commit of its key.
+    I3   No key has both a commit and a rollback of the same transaction.
+    I4   All commit records of a transaction have the timestamp that its client received. If a
+         secondary has a record, the primary (if known) has a record or an async-commit lock.
+    I5   Each put, and each lock for a put, holds the value that its transaction wrote.
+    I6   No version was committed between the one that a snapshot read saw and the read's
+         timestamp.
+    I7   Plain two-phase commit requests the commit timestamp after the response to the last
+         prewrite (checked if the client records both times).
+    I8   Start timestamps and the results of ``timestamp`` operations are unique, and increase
+         in real-time order.
+    I9   Acknowledged commits are stored: the primary has a record or, for an async commit,
+         every key has a record or a lock.
+    I10  No lock remains after lock resolution (checked for dumps with ``resolved_ts``).
+    I11  Replicas at the same applied index have the same locks and records.
 
-I4, I6 and I9 use *fresh* replicas, which had applied all committed entries, and only their records
-above the safe point: older ones may be garbage-collected on some replicas only.  I10 does not hold for
-every idle store, as nobody resolves idle locks, but only after a pass that resolved them.  ``stats``
-says for each invariant how many things were checked and how many broke it; ``not_seen`` lists the
-invariants for which the history had no evidence.  Without any evidence the result is valid and shows
-nothing; the timestamp replay decides whether that is enough.
+I4, I6 and I9 use only *fresh* replicas, which had applied all committed entries. They ignore
+records at or below the safe point, which some replicas may have garbage-collected. I10 holds only
+after an explicit resolution pass, because locks that no reader encounters are never resolved.
+
+For each invariant, ``stats`` counts the items checked and the violations. ``not_seen`` lists the
+invariants for which the history had no evidence. If there is no evidence at all, the result is
+trivially valid, and the timestamp replay decides whether that is acceptable.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from functools import cached_property
 from itertools import pairwise
 from typing import Any, Final, Self
 
 import msgspec
 
 from splitbrain.checkers.budget import Budget
-from splitbrain.checkers.result_text import show
+from splitbrain.checkers.result_text import because, counted, show
+from splitbrain.checkers.result_text import step as event_line
 from splitbrain.checkers.transactions.evidence import (
     Dump,
     LockRecord,
@@ -45,7 +49,7 @@ from splitbrain.checkers.transactions.evidence import (
 )
 from splitbrain.checkers.transactions.order import overlap_kind
 from splitbrain.checkers.transactions.transactions import Gathered, Transaction, gather
-from splitbrain.checkers.verdict import INVALID, VALID, Anomaly, Result
+from splitbrain.checkers.verdict import INVALID, VALID, Anomaly, Result, Step
 from splitbrain.errors import RequestError
 from splitbrain.history.history import History, freeze
 
@@ -64,15 +68,30 @@ NAMES: Final = {
     "I10": "lock-left",
     "I11": "replicas-differ",
 }
-"""The kind of anomaly that breaks each invariant.
+"""The anomaly kind for a violation of each invariant.
 
-An anomaly that clients can observe, too, has the same kind in all checkers.  If a client received a
-different commit timestamp than the stored one, the kind is ``commit-ts-mistold``.
+An anomaly that clients can also observe has the same kind in all checkers. If a client received a
+commit timestamp that differs from the stored one, the kind is ``commit-ts-mistold``.
 """
+
+_RULES: Final = {
+    "I1": "a key may have only one exclusive lock",
+    "I2": "each commit must follow its own start and the previous commit of its key",
+    "I3": "a transaction must either commit or roll back",
+    "I4": "a transaction must commit all of its keys, at the timestamp that its client receives",
+    "I5": "the store must keep the value that a transaction wrote",
+    "I6": "a snapshot must not change after it has been read",
+    "I7": "the commit timestamp must be requested after all prewrites have completed",
+    "I8": "timestamps must be unique and must increase over time",
+    "I9": "an up-to-date replica must have every acknowledged commit",
+    "I10": "no lock may remain after locks have been resolved",
+    "I11": "replicas that applied the same log entries must have the same data",
+}
+"""Each invariant in a few words, for the last line of the evidence."""
 
 
 class InvariantChecker:
-    """White-box: locks, write records and timestamps obey Percolator's rules."""
+    """Checks that the stored locks, write records and timestamps obey Percolator's rules."""
 
     def check(self, history: History, options: Mapping[str, Any], budget: Budget) -> Result:
         try:
@@ -85,12 +104,13 @@ class InvariantChecker:
             for name in NAMES
             if inspection.checked[name]
         }
-        summary = f"white-box invariants checked: {', '.join(stats) or 'none'}"
+        summary = "the history has no data on which to check the storage invariants"
         if inspection.anomalies:
             broken = sum(inspection.broken.values())
-            summary = f"{inspection.anomalies[0].explanation}; {broken} breaches"
+            summary = inspection.anomalies[0].explanation
+            summary += f"; {broken} violations in total" if broken > 1 else ""
         elif stats:
-            summary += "; all hold"
+            summary = f"the storage invariants hold ({', '.join(stats)})"
         return Result(
             verdict=INVALID if inspection.anomalies else VALID,
             summary=summary,
@@ -104,14 +124,14 @@ class InvariantChecker:
 
 
 class Replica(msgspec.Struct, frozen=True):
-    """One range of keys on one node, with the index of the dump."""
+    """One key range on one node, with the index of its dump in the history."""
 
     node: str
     index: int
     part: Part
 
     def lines(self) -> Mapping[str, Sequence[WriteRecord]]:
-        """Write records by key, ascending by commit timestamp."""
+        """Return the write records by key, sorted by commit timestamp."""
         lines: dict[str, list[WriteRecord]] = {}
         for record in self.part.writes:
             lines.setdefault(record.key, []).append(record)
@@ -121,13 +141,14 @@ class Replica(msgspec.Struct, frozen=True):
 
 
 class Inspection:
-    """The data that invariants are checked on, and the result.
+    """The data on which the invariants are checked, and the results.
 
     Attributes:
-        by_record: transactions by the start_ts of their records: one, or the members of a group.
-            Others that share a timestamp are left out.
-        checked: how many things were checked, by invariant.
-        broken: how many of them broke it.
+        by_record: the transactions by the start_ts of their records. Each entry is a single
+            transaction or the members of a group. Other transactions that share a timestamp are
+            omitted.
+        checked: the number of items checked, by invariant.
+        broken: the number of violations, by invariant.
     """
 
     def __init__(
@@ -140,6 +161,7 @@ class Inspection:
         self.anomalies: list[Anomaly] = []
         self.transactions, self.by_record, self.replicas = transactions, by_record, replicas
         self.fresh = [replica for replica in replicas if replica.part.fresh]
+        self._history = History()
 
     @classmethod
     def of(cls, gathered: Gathered, dumps: Iterable[tuple[int, Dump]]) -> Self:
@@ -152,6 +174,7 @@ class Inspection:
         return cls(gathered.transactions, unambiguous, replicas)
 
     def inspect(self, history: History) -> None:
+        self._history = history
         for replica in self.replicas:
             self._check_single_locks(replica)
             self._check_commit_order(replica)
@@ -167,14 +190,17 @@ class Inspection:
         self._check_oracle(history)
 
     def writer(self, start_ts: int, key: str) -> Transaction | None:
-        """The transaction of a record, if known; in a group the one that accessed the key."""
+        """Return the transaction that left a record, if known.
+
+        In a group, this is the member that accessed the key.
+        """
         members = self.by_record.get(start_ts, ())
         if len(members) == 1 and not members[0].foot.group_ts:
             return members[0]
         return next((txn for txn in members if txn.touches(key)), None)
 
     def primary(self, start_ts: int) -> str | None:
-        """The primary key of a transaction of the store, if known."""
+        """Return the primary key of the transaction with this start_ts, if known."""
         primaries = (txn.foot.primary for txn in self.by_record.get(start_ts, ()))
         return next((key for key in primaries if key is not None), None)
 
@@ -185,14 +211,40 @@ class Inspection:
             self.anomalies.append(
                 Anomaly(
                     kind=kind or NAMES[name],
-                    explanation=f"{key_text}{text} ({name})",
+                    explanation=f"{key_text}{text} (invariant {name})",
                     ops=tuple(sorted(set(ops))),
                     key=key,
+                    steps=(
+                        *self._events(name, ops),
+                        because(text),
+                        because(f"{_RULES[name]} (invariant {name})"),
+                    ),
                 )
             )
 
+    @cached_property
+    def _by_event(self) -> Mapping[int, Transaction]:
+        return {index: txn for txn in self.transactions for index in txn.ops}
+
+    def _events(self, name: str, indexes: Iterable[int]) -> Iterator[Step]:
+        """Yield a line of evidence for each event that matters to an invariant."""
+        for index in sorted(set(indexes)) if self._history else ():
+            op, txn = self._history.at(index), self._by_event.get(index)
+            process = f"process {op.process}"
+            if op.f == "dump":
+                yield event_line(op, f"the records on {op.value['node']} were dumped")
+            elif txn is None:
+                action = "requested a timestamp"
+                action = action if op.type == "invoke" else f"received timestamp {op.value}"
+                yield event_line(op, f"{process} {action}")
+            elif index == txn.ops[-1]:
+                commit_ts = txn.foot.commit_ts if txn.fate == "committed" else 0
+                yield event_line(op, f"{txn.name} {txn.outcome_text(commit_ts)}")
+            elif name == "I8":  # only this invariant depends on when a transaction began
+                yield event_line(op, f"{txn.name} began")
+
     def ops(self, start_ts: int, index: int, key: str) -> tuple[int, ...]:
-        """Indexes of the operation that left a record, if known, and of a dump."""
+        """Return the event indexes of the operation that left a record (if known) and of a dump."""
         txn = self.writer(start_ts, key)
         return (index,) if txn is None else (*txn.ops, index)
 
@@ -204,7 +256,7 @@ class Inspection:
         record: WriteRecord | LockRecord,
         kind: str = "",
     ) -> None:
-        """Report that data of a replica breaks an invariant."""
+        """Report that a record on a replica violates an invariant."""
         ops = self.ops(record.start_ts, replica.index, record.key)
         self.breach(name, text, record.key, *ops, kind=kind)
 
@@ -214,7 +266,10 @@ class Inspection:
         for lock in replica.part.locks:
             first = first_locks.setdefault(lock.key, lock)
             if first is not lock and {first.kind, lock.kind} != {"shared"}:
-                text = f"{replica.node} holds locks of {first.start_ts} and {lock.start_ts}"
+                text = (
+                    f"{replica.node} holds two locks on the key, with start_ts "
+                    f"{first.start_ts} and {lock.start_ts}"
+                )
                 self.breach("I1", text, lock.key, replica.index)
 
     def _check_commit_order(self, replica: Replica) -> None:
@@ -223,12 +278,18 @@ class Inspection:
             self.checked["I2"] += len(commits)
             for record in commits:
                 if record.start_ts >= record.commit_ts:
-                    text = f"start {record.start_ts} is not before commit {record.commit_ts}"
+                    text = (
+                        f"{replica.node} has a commit record with start_ts {record.start_ts} "
+                        f"and commit_ts {record.commit_ts}"
+                    )
                     self._report_record("I2", text, replica, record)
             for previous, record in pairwise(commits):
                 writer = self.writer(record.start_ts, key)
                 if previous.commit_ts == record.commit_ts:
-                    text = f"two commits at {record.commit_ts}"
+                    text = (
+                        f"{replica.node} has two commit records with commit_ts "
+                        f"{record.commit_ts}"
+                    )
                     self._report_record("I2", text, replica, record, "duplicate-commit-ts")
                 elif (
                     writer is not None
@@ -236,8 +297,9 @@ class Inspection:
                     and writer.holds_from(key) < previous.commit_ts
                 ):
                     text = (
-                        f"start {record.start_ts} committed at {record.commit_ts}, although it "
-                        f"checked for conflicts as of {writer.holds_from(key)} and there is a commit "
+                        f"the transaction with start_ts {record.start_ts} checked for "
+                        f"conflicts at timestamp {writer.holds_from(key)} and committed at "
+                        f"{record.commit_ts}, but another transaction committed in between, "
                         f"at {previous.commit_ts}"
                     )
                     self._report_record("I2", text, replica, record, overlap_kind(writer, key))
@@ -249,13 +311,16 @@ class Inspection:
                 record.start_ts: record for record in records if record.kind != "rollback"
             }
             rolled_back = {record.start_ts for record in records if record.kind == "rollback"}
-            # If another transaction's commit has the rollback's timestamp, it has a flag instead.
+            # A rollback at the timestamp of another transaction's commit is stored as a flag on it.
             rolled_back |= {
                 record.commit_ts for record in records if record.overlapped_rollback
             }
             for start_ts in sorted(rolled_back & committed.keys()):
                 record = committed[start_ts]
-                text = f"start {start_ts} has a rollback and a commit at {record.commit_ts}"
+                text = (
+                    f"{replica.node} has both a rollback and a commit (commit_ts "
+                    f"{record.commit_ts}) of the transaction with start_ts {start_ts}"
+                )
                 self._report_record("I3", text, replica, record)
 
     def _check_values(self, replica: Replica) -> None:
@@ -265,18 +330,18 @@ class Inspection:
         for record in records:
             if record.kind != "put":
                 continue
-            state_text = f"locked by {record.start_ts}"
+            state_text = f"the lock with start_ts {record.start_ts}"
             if isinstance(record, WriteRecord):
-                state_text = f"committed at {record.commit_ts}"
+                state_text = f"the commit record with commit_ts {record.commit_ts}"
             writer = self.writer(record.start_ts, record.key)
             value, writes = freeze(record.value), {} if writer is None else writer.writes
             if value is None:
-                text = f"{replica.node} has no value for the put {state_text}"
+                text = f"{replica.node} has no value for {state_text}"
                 self._report_record("I5", text, replica, record)
             elif writes.get(record.key, value) != value:
                 text = (
-                    f"{replica.node} holds {show(value)}, {state_text}, but its transaction wrote "
-                    f"{show(writes[record.key])}"
+                    f"{replica.node} has the value {show(value)} for {state_text}, but the "
+                    f"transaction wrote {show(writes[record.key])}"
                 )
                 self._report_record("I5", text, replica, record, "garbage-read")
 
@@ -285,11 +350,11 @@ class Inspection:
             self.checked["I10"] += len(replica.part.locks) + 1
         for lock in replica.part.locks:
             if lock.start_ts <= replica.part.resolved_ts:
-                text = f"{replica.node} still holds the lock of {lock.start_ts}"
+                text = f"{replica.node} still holds a lock with start_ts {lock.start_ts}"
                 self._report_record("I10", text, replica, lock)
 
     def _check_atomicity(self) -> None:
-        """I4: the commit records of each transaction, over all ranges of keys together."""
+        """I4: compare the commit records of each transaction across all key ranges."""
         commits: dict[int, dict[str, tuple[int, int]]] = {}
         for replica in sorted(self.fresh, key=lambda replica: replica.index):
             for record in replica.part.writes:
@@ -302,12 +367,16 @@ class Inspection:
             first_index = min(index for _, index in keys.values())
             ops = self.ops(start_ts, first_index, min(keys))
             if len(timestamps) > 1:
-                text = f"start {start_ts} has commit records at {timestamps[0]} and {timestamps[1]}"
+                text = (
+                    f"the transaction with start_ts {start_ts} has commit records at both "
+                    f"{timestamps[0]} and {timestamps[1]}"
+                )
                 self.breach("I4", text, min(keys), *ops)
             primary = self.primary(start_ts)
             if primary is None or primary in keys:
                 continue
-            # A replica that was dumped no earlier than the secondary's has no trace of the primary.
+            # Look for a replica of the primary, dumped no earlier than the secondary, that lacks
+            # it.
             if any(
                 replica.index >= first_index
                 and replica.part.holds(primary)
@@ -318,11 +387,16 @@ class Inspection:
                 )
                 for replica in self.fresh
             ):
-                text = f"is committed at {timestamps[0]}, but its primary {primary} is not"
-                self.breach("I4", f"start {start_ts} {text}", min(keys), *ops)
+                text = (
+                    f"committed this key at {timestamps[0]}, but did not commit its primary "
+                    f"key {primary}"
+                )
+                self.breach(
+                    "I4", f"the transaction with start_ts {start_ts} {text}", min(keys), *ops
+                )
 
     def _check_acknowledged_timestamps(self) -> None:
-        """I4: the commit timestamps that clients received, compared with the records."""
+        """I4: compare the commit timestamps that clients received with the stored ones."""
         stored: dict[int, dict[int, tuple[str, int]]] = {}
         for replica in self.replicas:
             for record in (*replica.part.writes, *(replica.part.archive or ())):
@@ -338,13 +412,14 @@ class Inspection:
             if txn.foot.commit_ts not in commits:
                 commit_ts, (key, index) = min(commits.items())
                 text = (
-                    f"start {txn.foot.start_ts} is stored as committed at {commit_ts}, but process "
-                    f"{txn.invoke.process} received the commit timestamp {txn.foot.commit_ts}"
+                    f"the transaction with start_ts {txn.foot.start_ts} is stored with "
+                    f"commit_ts {commit_ts}, but process {txn.invoke.process} received "
+                    f"commit_ts {txn.foot.commit_ts}"
                 )
                 self.breach("I4", text, key, *txn.ops, index, kind="commit-ts-mistold")
 
     def _check_durability(self) -> None:
-        """I9: replicas that had applied everything have all acknowledged commits."""
+        """I9: check that fresh replicas have all acknowledged commits."""
         stored = [
             {(w.key, w.start_ts) for w in replica.part.writes if w.kind != "rollback"}
             | {(lock.key, lock.start_ts) for lock in replica.part.locks if lock.async_commit}
@@ -361,7 +436,10 @@ class Inspection:
                         continue
                     self.checked["I9"] += 1
                     if (key, foot.record_ts) not in stored_keys:
-                        text = f"acknowledged as committed at {foot.commit_ts}, but missing on "
+                        text = (
+                            f"the acknowledged commit at timestamp {foot.commit_ts} is "
+                            "missing on "
+                        )
                         is_partial = any(
                             (other, foot.record_ts) in stored_keys for other in txn.writes
                         )
@@ -370,7 +448,7 @@ class Inspection:
                         self.breach("I9", text + replica.node, key, *ops, kind=kind)
 
     def _check_replicas(self) -> None:
-        """I11: the replicas of each range of keys at one applied index, compared with the first."""
+        """I11: compare the replicas of each key range that have the same applied index."""
         groups: dict[tuple[int, int], list[Replica]] = {}
         for replica in self.replicas:
             groups.setdefault((replica.part.region, replica.part.applied), []).append(replica)
@@ -381,14 +459,16 @@ class Inspection:
                 contents = _contents(first.part, safe_point) ^ _contents(other.part, safe_point)
                 differences = sorted(contents, key=repr)
                 if differences:
+                    record_type, key, timestamp, *_ = differences[0]
                     text = (
-                        f"region {region} differs between {first.node} and {other.node} at one "
-                        f"applied index, in {len(differences)} records, first {differences[0]}"
+                        f"{first.node} and {other.node} are at the same applied index in region "
+                        f"{region}, but differ in {counted(len(differences), 'record')}, including "
+                        f"the {record_type} of key {key} at timestamp {timestamp}"
                     )
-                    self.breach("I11", text, differences[0][1], first.index, other.index)
+                    self.breach("I11", text, key, first.index, other.index)
 
     def _check_snapshots(self) -> None:
-        """I6: no version lies between the one that a snapshot read saw and the read's timestamp."""
+        """I6: check that no version lies between the one a snapshot read saw and its timestamp."""
         versions_by_key: dict[str, list[tuple[int, int, int]]] = {}
         safe_points: dict[str, int] = {}
         for replica in self.fresh:
@@ -415,12 +495,12 @@ class Inspection:
                 if position < len(versions) and versions[position][0] <= at:
                     commit_ts, start_ts, index = versions[position]
                     text = (
-                        f"a read as of {at} saw the version of {step.commit_ts}, but a later one was "
-                        f"committed at {commit_ts}"
+                        f"a read at timestamp {at} returned the version committed at "
+                        f"{step.commit_ts}, but a newer version was committed at {commit_ts}"
                     )
                     writer = self.writer(start_ts, step.key)
                     kind = ""
-                    if writer is not None:  # the same kind as in ``Naming``
+                    if writer is not None:  # use the same kinds as ``ReadClassifier``
                         committed_below = (
                             writer.end is None or writer.end.index > txn.invoke.index
                         )
@@ -429,7 +509,7 @@ class Inspection:
                     self.breach("I6", text, step.key, *ops, kind=kind)
 
     def _check_commit_requests(self) -> None:
-        """I7: the commit timestamp is requested after the last prewrite."""
+        """I7: check that the commit timestamp is requested after the last prewrite."""
         for txn in self.transactions:
             foot = txn.foot
             has_times = foot.prewritten_ns and foot.commit_asked_ns
@@ -438,14 +518,14 @@ class Inspection:
             self.checked["I7"] += 1
             if foot.commit_asked_ns < foot.prewritten_ns:
                 text = (
-                    f"start {foot.start_ts} requested its commit timestamp "
-                    f"{(foot.prewritten_ns - foot.commit_asked_ns) // 1000} us before the reply to "
-                    "its last prewrite"
+                    f"the transaction with start_ts {foot.start_ts} requested its commit "
+                    f"timestamp {(foot.prewritten_ns - foot.commit_asked_ns) // 1000} us "
+                    "before its last prewrite completed"
                 )
                 self.breach("I7", text, foot.primary, *txn.ops)
 
     def _check_oracle(self, history: History) -> None:
-        """I8: timestamps grow, by a sweep over invocations and completions."""
+        """I8: check that timestamps are unique and increasing, by sweeping over the events."""
         intervals: list[tuple[int, int, int]] = [
             (invoke.index, end.index, end.value)
             for invoke, end in history.invocations()
@@ -461,7 +541,7 @@ class Inspection:
         for begin, end, ts in sorted(intervals):
             first = first_intervals.setdefault(ts, (begin, end))
             if first != (begin, end):
-                text = f"the timestamp {ts} was issued twice"
+                text = f"timestamp {ts} was issued twice"
                 self.breach("I8", text, None, *first, begin, end)
         events = sorted(
             [(begin, 0, end, ts) for begin, end, ts in intervals]
@@ -472,7 +552,10 @@ class Inspection:
             if is_end and ts > latest_ts:
                 latest_ts, ops = ts, (other_index, index)
             elif not is_end and ts < latest_ts:
-                text = f"the timestamp {ts} was requested after {latest_ts} had been issued"
+                text = (
+                    f"timestamp {ts} was issued for a request made after {latest_ts} had "
+                    "been issued"
+                )
                 self.breach("I8", text, None, *ops, index, other_index)
 
 

@@ -1,22 +1,23 @@
-"""Which transactions may commit concurrently: overlapping writers, validation, allowed anomalies.
+"""Checks which transactions may commit concurrently, and lists the anomalies that a level allows.
 
-**Writers.**  A writer owns a key from its conflict check to its commit: (start_ts, commit_ts], or
-(for_update_ts, commit_ts] if it locked the key; of several locks the first one under which it read the
-key counts.  The interval is open on the left: the commit timestamp of an async or one-phase commit is
-often the next transaction's start timestamp, which is no overlap.  Locks without a write count as
-writes.  If two writers overlap, the later commit should have been refused, except under read committed.
+**Writers.** A writer owns a key from its conflict check to its commit, which is the interval
+(start_ts, commit_ts], or (for_update_ts, commit_ts] if it locked the key. If it locked the key
+several times, the first lock under which it read the key counts. The interval is open on the left,
+because the commit timestamp of an async or one-phase commit often equals the next transaction's
+start timestamp. A lock without a write counts as a write. If two writers overlap, the later commit
+should have been rejected, except under read committed.
 
-    T1   (3 ---------- 9]            T2 lost T1's update, if it had read the key:
-    T2         (5 ---------- 12]     at 5 it cannot have seen it
+    T1   (3 ---------- 9]            If T2 read the key, it lost T1's update,
+    T2         (5 ---------- 12]     which was not visible at 5.
 
-**Serializable.**  The versions that a serializable transaction read, by reads or scans, must still be
-the latest ones when it commits.  If another key exists in a scanned range by then, that is a phantom;
-a key that was inserted and deleted in between is none.  Commits can have equal timestamps on different
-keys; then a cycle of transactions that had to commit before each other is a violation, too.
+**Serializable.** The versions that a serializable transaction read or scanned must still be the
+latest ones when it commits. A new key in a scanned range is a phantom, unless it was deleted again
+before the commit. Commits on different keys can have equal timestamps. A cycle of such
+transactions, each of which had to commit before the next, is also a violation.
 
-**Lawful** anomalies are those that the level allows.  They are reported by name: the lost update of a
-pessimistic transaction that read a key without locking it, or of one under read committed; and write
-skew between transactions under snapshot isolation.
+**Allowed anomalies** are reported by name but do not affect the verdict. They are write skew under
+snapshot isolation, and lost updates either under read committed or by a pessimistic transaction
+that read a key without locking it.
 """
 
 from __future__ import annotations
@@ -27,16 +28,19 @@ from itertools import pairwise
 
 import msgspec
 
+from splitbrain.checkers.result_text import anomaly, because
+from splitbrain.checkers.result_text import step as event_line
 from splitbrain.checkers.transactions.timelines import Timelines, Version
 from splitbrain.checkers.transactions.transactions import Gathered, Transaction, level_of
+from splitbrain.checkers.verdict import Anomaly, Step
 
 
 class Clash(msgspec.Struct, frozen=True):
-    """Two transactions; the second should not have committed, or not started with its timestamp.
+    """Two conflicting transactions. The second should have aborted or had a later start_ts.
 
     Attributes:
-        kind: ``lost-update``, ``write-overlap``, ``duplicate-commit-ts``, ``write-skew``, ``phantom``,
-            ``not-serializable`` or ``stale-snapshot``.
+        kind: ``lost-update``, ``write-overlap``, ``duplicate-commit-ts``, ``write-skew``,
+            ``phantom``, ``not-serializable`` or ``stale-snapshot``.
     """
 
     kind: str
@@ -46,7 +50,7 @@ class Clash(msgspec.Struct, frozen=True):
 
 
 def plain_reads(txn: Transaction, lines: Timelines) -> Iterator[tuple[str, int]]:
-    """The keys that a transaction read without a lock, with the timestamps of the reads."""
+    """Yield the keys that a transaction read without a lock, with the timestamp of each read."""
     for step_number, step in txn.outside_reads():
         at = step.at or txn.foot.read_ts
         if step.kind == "get":
@@ -59,7 +63,7 @@ def plain_reads(txn: Transaction, lines: Timelines) -> Iterator[tuple[str, int]]
 
 
 def overlaps(gathered: Gathered, lines: Timelines) -> Iterator[Clash]:
-    """Adjacent writers of a key that overlap; if none do, no others overlap."""
+    """Yield consecutive writers of a key that overlap. Any overlap implies such a pair."""
     for key, writers in lines.writers.items():
         for (earlier_ts, first), (commit_ts, second) in pairwise(writers):
             later = gathered.transactions[second]
@@ -70,13 +74,13 @@ def overlaps(gathered: Gathered, lines: Timelines) -> Iterator[Clash]:
 
 
 def overlap_kind(later: Transaction, key: str) -> str:
-    """The kind of anomaly if a writer of a key missed another writer."""
+    """Return the anomaly kind for a writer that missed another writer of the key."""
     return "lost-update" if key in later.writes and later.read_outside(key) else "write-overlap"
 
 
 def overtaken(gathered: Gathered, lines: Timelines) -> Iterator[Clash]:
-    """Serializable transactions with a read that was outdated when they committed."""
-    # For each shared commit timestamp: transaction -> those that had to commit after it.
+    """Yield the serializable transactions whose reads were outdated when they committed."""
+    # Maps a shared commit timestamp and a transaction to those that had to commit after it.
     required_orders: dict[int, dict[int, set[int]]] = defaultdict(lambda: defaultdict(set))
     for txn in gathered.transactions:
         commit_ts = lines.commits.get(txn.number)
@@ -94,7 +98,7 @@ def overtaken(gathered: Gathered, lines: Timelines) -> Iterator[Clash]:
             if version.commit_ts == commit_ts:
                 required_orders[commit_ts][txn.number].add(version.writer)
             elif deleter not in (None, txn.number):
-                # It was inserted and deleted in between, if the deletion came first.
+                # The key was inserted and deleted again, provided that the deletion came first.
                 required_orders[commit_ts][deleter].add(txn.number)
             else:
                 other = gathered.transactions[version.writer]
@@ -109,7 +113,7 @@ def overtaken(gathered: Gathered, lines: Timelines) -> Iterator[Clash]:
 def _missed_versions(
     txn: Transaction, lines: Timelines, end: int
 ) -> Iterator[tuple[str, Version]]:
-    """Newer versions of keys that a transaction read without a lock, committed before it committed."""
+    """Yield the versions committed between a transaction's unlocked reads and its commit."""
     for key, at in plain_reads(txn, lines):
         for version in lines.between(key, at, end):
             if version.writer not in (-1, txn.number):
@@ -117,7 +121,7 @@ def _missed_versions(
 
 
 def _returned_key(txn: Transaction, key: str, *, with_value: bool = False) -> bool:
-    """Whether a read or scan returned the key; with ``with_value`` only if it had a value."""
+    """Return whether a read or scan returned the key (with a value, if ``with_value``)."""
     return any(
         key in dict(step.value or ()) and key not in txn.written_before(step_number)
         if step.kind == "scan"
@@ -127,20 +131,23 @@ def _returned_key(txn: Transaction, key: str, *, with_value: bool = False) -> bo
 
 
 def _is_present(lines: Timelines, key: str, version: Version, commit_ts: int) -> bool:
-    """Whether a version of a key that was read as absent has a value just before, or at, a commit."""
+    """Return whether a version of a key that was read as absent is live at or just before a commit."""
     previous = lines.latest(key, commit_ts, before=True)
     return version.value is not None and (version.commit_ts == commit_ts or version == previous)
 
 
 def _deleter(lines: Timelines, key: str, commit_ts: int) -> int | None:
-    """The transaction that deleted the key at exactly this time, -1 if unknown; None if none did."""
+    """Return the transaction that deleted the key at exactly this timestamp.
+
+    Return -1 if the transaction is unknown, and None if there was no such deletion.
+    """
     latest = lines.latest(key, commit_ts)
     is_deleted = latest is not None and latest.commit_ts == commit_ts and latest.value is None
     return latest.writer if latest is not None and is_deleted else None
 
 
 def _cycles(edges: Mapping[int, set[int]]) -> Iterator[Clash]:
-    """A clash for each transaction on a cycle; all of them have the same commit timestamp."""
+    """Yield a clash for each transaction on a cycle. They all share a commit timestamp."""
     for start in sorted(edges):
         reached, stack = set[int](), [start]
         while stack:
@@ -152,7 +159,7 @@ def _cycles(edges: Mapping[int, set[int]]) -> Iterator[Clash]:
 
 
 def late_starts(gathered: Gathered, lines: Timelines) -> Iterator[Clash]:
-    """Transactions that started after another was acknowledged, with an older timestamp."""
+    """Yield transactions whose start_ts is older than an already acknowledged commit."""
     events = []
     for txn in gathered.transactions:
         if not txn.foot.version:
@@ -167,8 +174,8 @@ def late_starts(gathered: Gathered, lines: Timelines) -> Iterator[Clash]:
             yield Clash("stale-snapshot", latest_number, txn.number, "")
 
 
-def lawful(gathered: Gathered, lines: Timelines) -> Iterator[Clash]:
-    """Anomalies that the levels allow and stricter ones would not: lost updates and write skew."""
+def allowed_clashes(gathered: Gathered, lines: Timelines) -> Iterator[Clash]:
+    """Yield the lost updates and write skews that the transactions' levels allow."""
     for txn in gathered.transactions:
         commit_ts = lines.commits.get(txn.number)
         level = level_of(txn)
@@ -186,21 +193,50 @@ def lawful(gathered: Gathered, lines: Timelines) -> Iterator[Clash]:
                 yield Clash("write-skew", version.writer, txn.number, key)
 
 
-def sentence(clash: Clash, gathered: Gathered, lines: Timelines) -> str:
+def clash_anomaly(clash: Clash, gathered: Gathered, lines: Timelines) -> Anomaly:
+    """Explain a clash.  The evidence calls its transactions T1 and T2."""
     first, second = gathered.transactions[clash.first], gathered.transactions[clash.second]
-    key_text = f"key {clash.key}: " if clash.key else ""
-    beginning = f"{key_text}{first.name} committed at {lines.commits.get(clash.first, 0)}"
-    commit_ts = lines.commits.get(clash.second, 0)
+    first_ts, second_ts = (lines.commits.get(txn.number, 0) for txn in (first, second))
+    key = clash.key
+    first_line = _commit_line(first, "T1", key, first_ts)
+    second_line = _commit_line(second, "T2", key, second_ts)
     if clash.kind == "stale-snapshot":
-        return f"{beginning} and was acknowledged before {second.name} began with an older timestamp"
-    if clash.kind == "duplicate-commit-ts":
-        return f"{beginning}, and {second.name} at the same timestamp"
-    if clash.kind in ("write-skew", "phantom", "not-serializable"):
-        return (
-            f"{beginning}; this changed what {second.name} had read, which still committed as "
-            f"serializable at {commit_ts}"
+        process, start_ts = second.invoke.process, second.foot.start_ts
+        text = f"process {process} began T2, which got the older start timestamp {start_ts}"
+        second_line = event_line(second.invoke, text)
+        reason = "T1 was acknowledged before T2 began, so T2's snapshot must include it"
+    elif clash.kind == "duplicate-commit-ts":
+        reason = "two commits of the same key must have different timestamps"
+    elif clash.kind in ("write-skew", "phantom", "not-serializable"):
+        reason = "T2 is serializable, so it had to abort after T1 changed what it had read"
+    else:
+        reason = (
+            f"T1 committed between T2's conflict check at timestamp {second.holds_from(key)} and "
+            "T2's commit, so T2 had to abort"
         )
-    return (
-        f"{beginning}, inside the interval ({second.holds_from(clash.key)}, {commit_ts}] of "
-        f"{second.name}, which still committed"
+    explanation = (
+        f"{f'key {key}: ' if key else ''}{first_line.text}; {second_line.text}; {reason}"
+    )
+    return anomaly(
+        clash.kind,
+        explanation,
+        *first.ops,
+        *second.ops,
+        key=key or None,
+        culprit=second.ops[-1],
+        steps=(first_line, second_line, because(reason)),
+    )
+
+
+def _commit_line(txn: Transaction, name: str, key: str, commit_ts: int) -> Step:
+    """Return a line of evidence with a transaction's accesses to a key, and its outcome."""
+    accesses = {
+        "read": bool(key) and txn.read_outside(key),
+        "wrote": key in txn.writes,
+        "locked": key in txn.locked,
+    }
+    verbs = " and ".join(verb for verb, happened in accesses.items() if happened)
+    actions = f"{verbs} key {key}, then " if verbs else ""
+    return txn.line(
+        f"ran {name} (start_ts {txn.foot.start_ts}), which {actions}{txn.outcome_text(commit_ts)}"
     )

@@ -1,25 +1,28 @@
-"""Whether each read saw the version that its timestamp requires.
+"""Checks that each read returned the version that its timestamp requires.
 
-A read as of ``at`` must see the latest version committed at or before ``at``.  For a plain read this is
-the start timestamp, or the requested older version; for a locking read its for_update_ts.  Under read
-committed a store ignores locks, so a read may see any version committed by then, but never an
-uncommitted one.  A key that the transaction itself wrote must be read as it was written.
+A read at timestamp ``at`` must return the latest version committed at or before ``at``. For a plain
+read, ``at`` is the start timestamp or the requested older version. For a locking read, it is the
+for_update_ts. Under read committed the store ignores locks, so a read may return any version
+committed by then, but never an uncommitted one. A key that the transaction has written itself must
+be read as it was written.
 
-A transaction with an unknown outcome may have written the latest version.  A read that this would
-explain is *open* and no anomaly, unless a later dump shows all versions of the key and no lock there
-that could still be committed.  ``supposed_commits`` infers when that transaction committed if the
-read is right.
+The latest version may come from a transaction with an unknown outcome. A read that such a
+transaction would explain is called *open* and is not an anomaly, unless a later dump contains all
+versions of the key and no lock that could still commit. ``supposed_commits`` infers when that
+transaction must have committed for the read to be correct.
 """
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Mapping, Sequence
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from splitbrain.checkers.result_text import anomaly, show
+from splitbrain.checkers import verdict
+from splitbrain.checkers.result_text import anomaly, because, show
+from splitbrain.checkers.result_text import step as event_line
 from splitbrain.checkers.time_text import when
 from splitbrain.checkers.transactions.evidence import WRITES, Step, within
 from splitbrain.checkers.transactions.timelines import Timelines, Version
@@ -38,11 +41,12 @@ class BadRead(msgspec.Struct, frozen=True):
 
     Attributes:
         reader: the number of the transaction.
-        step: the index of its step.
+        step: the index of the read among the transaction's steps.
         at: the timestamp of the read.
-        observed: the commit timestamp in the reply, or 0.
-        due: the version that it should have returned; None if only the kind of the value is wrong.
-        kind: ``internal``, ``insert``, or "" if the value decides.
+        observed: the commit timestamp in the response, or 0.
+        due: the version that it should have returned, or None if only the type of the value is
+            wrong.
+        kind: ``internal``, ``insert``, or "" if the kind depends on the value.
     """
 
     reader: int
@@ -56,16 +60,18 @@ class BadRead(msgspec.Struct, frozen=True):
 
 
 class Reads(msgspec.Struct):
-    """The result of ``judge_reads``.
+    """The result of ``check_reads``.
 
     Attributes:
-        judged: how many reads of single keys were compared.
-        open: (reader, step) of reads that a transaction with an unknown outcome would explain.
-        writers: transactions that are the only explanation of an open read -> the lowest timestamp of
-            such a read, and the first event by which such a reader had ended.
-        ambiguous: an open read has several explanations, or one without a footprint.
-        untimed: reads with an unknown timestamp.
-        readers: the transactions that correctly read each version (key, commit_ts).
+        judged: the number of single-key reads that were checked.
+        open: the (reader, step) pairs of reads that a transaction with an unknown outcome would
+            explain.
+        writers: for each transaction that is the only explanation of some open reads, the lowest
+            timestamp of those reads and the earliest event at which one of their transactions
+            ended.
+        ambiguous: whether an open read has several explanations, or one without a footprint.
+        untimed: the number of reads with an unknown timestamp.
+        readers: the transactions that correctly read each version, by (key, commit_ts).
     """
 
     judged: int = 0
@@ -77,15 +83,15 @@ class Reads(msgspec.Struct):
     readers: dict[tuple[str, int], list[int]] = {}
 
 
-def judge_reads(gathered: Gathered, lines: Timelines) -> Reads:
-    """Compare every read with the versions; O(log n) each."""
-    judge = _Judge(gathered, lines)
+def check_reads(gathered: Gathered, lines: Timelines) -> Reads:
+    """Compare every read with the committed versions, in O(log n) per read."""
+    checker = _ReadChecker(gathered, lines)
     for txn in gathered.transactions:
-        judge.transaction(txn)
-    return judge.reads
+        checker.transaction(txn)
+    return checker.reads
 
 
-class _Judge:
+class _ReadChecker:
     def __init__(self, gathered: Gathered, lines: Timelines) -> None:
         self.lines = lines
         self.transactions = gathered.transactions
@@ -141,7 +147,7 @@ class _Judge:
                 self.reads.bad.append(replace(read, at=0, observed=0, due=due, kind="internal"))
             return
         due = self.lines.latest(key, read.at) or NOTHING
-        if txn.foot.isolation == "read-committed":  # any version committed by then
+        if txn.foot.isolation == "read-committed":  # any version committed by then is allowed
             versions = self.lines.between(key, 0, read.at)
             if read.value is None or any(version.value == read.value for version in versions):
                 return
@@ -151,9 +157,9 @@ class _Judge:
         self._add_bad_read(txn, replace(read, due=due))
 
     def _add_bad_read(self, txn: Transaction, bad: BadRead) -> None:
-        """Add a wrong read, unless a transaction with an unknown outcome explains it."""
+        """Record a wrong read, unless a transaction with an unknown outcome explains it."""
         reads, lines, end = self.reads, self.lines, txn.ops[-1]
-        # A version other than the one that was due may have a known writer.
+        # The version that was read, although not the expected one, may have a known writer.
         has_known_writer = bad.observed and any(
             lines.between(bad.key, bad.observed - 1, bad.observed)
         )
@@ -179,7 +185,7 @@ class _Judge:
 
 
 def _read_at(txn: Transaction, step: Step) -> int:
-    """The timestamp of a read; 0 if unknown."""
+    """Return the timestamp of a read, or 0 if it is unknown."""
     if step.at:
         return step.at
     if step.kind == "lock":
@@ -191,39 +197,52 @@ def _read_at(txn: Transaction, step: Step) -> int:
 
 
 COMPARED_MAX: Final = 2000
-"""How many wrong reads are compared to classify one."""
-
-Classification = tuple[str, str, Sequence[int]]
-"""A kind, the reason, and the operations that show it besides the reader's."""
+"""The maximum number of wrong reads that are taken into account when classifying one."""
 
 
-class Naming:
-    """Classifies wrong reads by everything that is known about the history.
+class Classification(NamedTuple):
+    """The kind of a wrong read, and why it is wrong.
 
-    The kind is the first of these that applies:
+    Attributes:
+        writer: the other transaction involved, if any.
+        write: the line of evidence for that transaction's write.
+    """
+
+    kind: str
+    reason: str
+    writer: Transaction | None = None
+    write: verdict.Step | None = None
+
+
+class ReadClassifier:
+    """Classifies wrong reads, using everything that is known about the history.
+
+    The first kind that applies is used:
 
         internal              the read contradicts an earlier write of its own transaction
         insert-over-value     an insert succeeded although the key existed
-        intermediate-read     the writer of the value overwrote it before it committed
-        aborted-read          the writer of the value never committed, as the stores show
-        failed-write-visible  the same, but no dump shows it: the reported failure may be wrong
+        intermediate-read     the writer overwrote the value before it committed
+        aborted-read          the dumps show that the writer never committed
+        failed-write-visible  the writer reported a failure, but no dump confirms it
         future-read           the value was committed after the read's timestamp
         fractured-read        the reader saw other writes of a transaction, but not this one
-        half-transaction      this write of an acknowledged transaction is lost; others of it exist
+        half-transaction      one write of an acknowledged transaction is lost, but others exist
         lost-write            the write that should have been visible is lost
-        commit-below-read     the write was committed after the read began, with an older timestamp
-        stale-read            the value was overwritten before
-        garbage-read          nobody wrote the value
+        commit-below-read     the write was committed after the read began, at an older timestamp
+        stale-read            the value had already been overwritten
+        garbage-read          no transaction wrote the value
 
-    A write is **lost** if the final dump misses it, or if two reads missed it that began after it was
-    acknowledged, unless a later read saw it.
+    A write is **lost** if no later read saw it, and it is missing either from the final dump or
+    from two reads that began after it was acknowledged.
 
-    **Commit below a read.**  If the writer was still running when a read began, and nobody had seen
-    any of its writes, the read was correct when it was made.  The commit broke the snapshot: its
-    timestamp was too low, or the read ignored a lock that it had to wait for.
+    **Commit below a read.** If the writer was still running when a read began, and none of its
+    writes had been seen, the read was correct at the time. It was the commit that changed the
+    snapshot: either its timestamp was too low, or the read ignored a lock that it should have
+    waited for.
 
-    **Past or future?**  A value may have been committed twice, before and after the read's timestamp.
-    Other wrong reads, first those of the same transaction, decide which version was read.
+    **Past or future.** The same value may have been committed both before and after the read's
+    timestamp. Other wrong reads then decide which version was read, with priority for those of the
+    same transaction.
     """
 
     def __init__(
@@ -235,7 +254,7 @@ class Naming:
         self._writers: dict[tuple[str, Any], Transaction] = {}
         for txn in transactions:
             for key, value in txn.writes.items():
-                # An aborted writer is named only if no other one wrote that value.
+                # Blame an aborted writer only if no other transaction wrote the same value.
                 if txn.fate != "aborted" or (key, value) not in self._writers:
                     self._writers[key, value] = txn
         self._passing = {
@@ -255,22 +274,29 @@ class Naming:
 
     def anomaly(self, bad: BadRead) -> Anomaly:
         reader = self._transactions[bad.reader]
-        kind, why, ops = self._classify(bad)
-        at = when(reader.end or reader.invoke)
-        text = f"{reader.name} saw {show(bad.value)} at {at}"
-        if bad.at:
-            text += f", reading as of {bad.at}"
+        kind, reason, writer, write = self._classify(bad)
+        action = f"read key {bad.key} as {show(bad.value)}"
         if kind == "insert-over-value":
-            text = f"{reader.name} inserted key {bad.key} at {at}"
+            action = f"inserted key {bad.key} and committed at timestamp {bad.at}"
+        elif 0 < bad.at < FOREVER:
+            action += f" at timestamp {bad.at}"
+        read = reader.line(action)
+        if kind == "commit-below-read":  # the read's start shows that it preceded the commit
+            text = f"process {reader.invoke.process} began a transaction that {action}"
+            read = event_line(reader.invoke, text)
+        events = sorted(filter(None, (write, read)), key=lambda line: line.op)
+        text = f"{reader.name}, which ended at {when(reader.end or reader.invoke)}, {action}"
+        source = "" if writer is None else f"; the writer was {writer.name}"
         # The picture shows the versions around the read's timestamp.
         versions = self._lines.versions.get(bad.key, ())
         nearby = [v for v in versions if v.commit_ts <= bad.at][-3:]
         nearby += [v for v in versions if v.commit_ts > bad.at][:2]
         return anomaly(
             kind,
-            f"key {bad.key}: {text}; {why}",
+            f"key {bad.key}: {text}; {reason}{source}",
             *reader.ops,
-            *ops,
+            *(() if writer is None else writer.ops),
+            steps=(*events, because(reason)),
             key=bad.key,
             culprit=reader.ops[-1],
             at=bad.at,
@@ -279,22 +305,34 @@ class Naming:
         )
 
     def _classify(self, bad: BadRead) -> Classification:
+        due = bad.due or NOTHING
         if bad.kind == "internal":
-            written_value = show(None if bad.due is None else bad.due.value)
-            return "internal", f"it had itself written {written_value}", ()
+            reason = f"the same transaction had just written {show(due.value)} to that key"
+            return Classification("internal", reason)
         if bad.kind == "insert":
-            return "insert-over-value", f"but the key held {self._version_text(bad.due)}", ()
+            reason = f"the insert had to fail, as the key already held {_version_text(due)}"
+            return self._blame("insert-over-value", reason, bad.key, due)
         past, future = self._candidates(bad)
         reads_future = (self._future_votes[bad.reader] or self._future_votes.total()) > 0
         if past is not None and (future is None or not reads_future):
             return self._missed_version(bad)
         if future is not None:
-            why = f"that was committed only at {future.commit_ts}"
-            return "future-read", why, self._ops(future)
+            reason = (
+                f"that value was not committed until the later timestamp {future.commit_ts}"
+            )
+            return self._blame("future-read", reason, bad.key, future)
         return self._uncommitted_value(bad)
 
+    def _blame(self, kind: str, reason: str, key: str, version: Version) -> Classification:
+        """Return a classification that cites the write of a version, if its writer is known."""
+        if version.writer < 0:
+            return Classification(kind, reason)
+        writer = self._transactions[version.writer]
+        write = writer.write_line(key, version.value, version.commit_ts)
+        return Classification(kind, reason, writer, write)
+
     def _candidates(self, bad: BadRead) -> tuple[Version | None, Version | None]:
-        """The versions that it may have read: the last one up to its timestamp, and the next one."""
+        """Return the versions that a read may have returned: the nearest past and future ones."""
         versions = self._lines.versions.get(bad.key, ())
         matching = [version for version in versions if version.value == bad.value]
         if bad.observed:
@@ -304,7 +342,7 @@ class Naming:
         past = [version for version in matching if version.commit_ts <= bad.at]
         end = self._transactions[bad.reader].end
         for version in matching:
-            # Its writer must have begun before the reader ended.
+            # The writer must have begun before the reader ended.
             if version.commit_ts > bad.at and (
                 version.writer < 0
                 or end is None
@@ -314,30 +352,36 @@ class Naming:
         return past[-1] if past else None, None
 
     def _missed_version(self, bad: BadRead) -> Classification:
-        """Classify a read of a version older than the one that was due."""
+        """Classify a read that returned an older version than it should have."""
         due = bad.due or NOTHING
-        why = f"but the key held {self._version_text(due)}"
+        reason = f"the read had to return {_version_text(due)}"
         if due.writer < 0:
-            return "stale-read", why, ()
-        writer, ops = self._transactions[due.writer], self._ops(due)
-        other_keys = [key for key in writer.writes if key != bad.key]
-        for key in other_keys:
-            if bad.reader in self._readers.get((key, due.commit_ts), ()):
-                return "fractured-read", f"{why}, whose write of key {key} it saw", ops
-        if self._is_lost(bad, due):
+            return Classification("stale-read", reason)
+        other_keys = [key for key in self._transactions[due.writer].writes if key != bad.key]
+        seen_keys = [
+            key
+            for key in other_keys
+            if bad.reader in self._readers.get((key, due.commit_ts), ())
+        ]
+        kind = "stale-read"
+        if seen_keys:
+            kind = "fractured-read"
+            reason += f", as the reader did see that transaction's write to key {seen_keys[0]}"
+        elif self._is_lost(bad, due):
+            kind, reason = "lost-write", f"{reason}, but that write is lost"
             if any(self._is_present(key, due) for key in other_keys):
-                return "half-transaction", f"{why}, and of its writes this one is lost", ops
-            return "lost-write", f"{why}, and that write is lost", ops
-        if self._committed_below(bad, due):
-            why = (
-                f"that was correct when it was read, but then {writer.name} committed "
-                f"{show(due.value)} at the older timestamp {due.commit_ts}"
+                kind = "half-transaction"
+                reason += ", while other writes of its transaction survived"
+        elif self._committed_below(bad, due):
+            kind = "commit-below-read"
+            reason = (
+                f"the read was correct when it was made, but {show(due.value)} was committed "
+                f"afterward at timestamp {due.commit_ts}, which changed the reader's snapshot"
             )
-            return "commit-below-read", why, ops
-        return "stale-read", why, ops
+        return self._blame(kind, reason, bad.key, due)
 
     def _readers_of(self, key: str, version: Version) -> list[Transaction]:
-        """The transactions that correctly read a version."""
+        """Return the transactions that correctly read a version."""
         return [self._transactions[n] for n in self._readers.get((key, version.commit_ts), ())]
 
     def _is_lost(self, bad: BadRead, due: Version) -> bool:
@@ -358,7 +402,7 @@ class Naming:
         return len(witnesses) > 1 or not readers
 
     def _is_present(self, key: str, version: Version) -> bool:
-        """Whether another write of the version's transaction was read or is stored."""
+        """Return whether another write of the version's transaction was read or is stored."""
         if (key, version.commit_ts) in self._readers:
             return True
         record_ts = self._transactions[version.writer].foot.record_ts
@@ -366,44 +410,44 @@ class Naming:
         return self._lines.is_stored(key, latest, record_ts) is True
 
     def _committed_below(self, bad: BadRead, due: Version) -> bool:
-        """Whether, as far as clients knew, the commit was outstanding when the read was requested."""
+        """Return whether the commit still appeared to be pending when the read was requested."""
         reader, writer = self._transactions[bad.reader], self._transactions[due.writer]
         requested = reader.invoke.index
         if bad.at > reader.foot.read_ts and reader.end is not None:
-            requested = reader.end.index  # requested at some moment until then
+            requested = reader.end.index  # the read was requested no later than this
         readers = self._readers_of(bad.key, due)
         visible = any(txn.end is not None and txn.end.index < requested for txn in readers)
         return not visible and (writer.end is None or writer.end.index > requested)
 
     def _uncommitted_value(self, bad: BadRead) -> Classification:
         overwriter = self._passing.get((bad.key, bad.value))
-        if overwriter is not None:
-            why = f"a value that {overwriter.name} overwrote before it committed"
-            return "intermediate-read", why, overwriter.ops
-        writer = self._writers.get((bad.key, bad.value))
+        writer = overwriter or self._writers.get((bad.key, bad.value))
         if writer is None:
-            return "garbage-read", "nobody wrote this value", ()
-        why = f"it was written by {writer.name}"
-        if writer.fate == "aborted":
+            return Classification("garbage-read", "no transaction wrote that value")
+        if overwriter is not None:
+            kind, reason = (
+                "intermediate-read",
+                "the writer overwrote that value before it committed",
+            )
+        elif writer.fate == "aborted":
             end = self._transactions[bad.reader].ops[-1]
             is_complete = self._lines.complete(bad.key, writer.foot.start_ts, end)
             kind = "aborted-read" if is_complete else "failed-write-visible"
-            return kind, f"{why}, which failed", writer.ops
-        if writer.foot.start_ts >= bad.at:
-            return "future-read", f"{why}, which began later", writer.ops
-        return "aborted-read", f"{why}, and no store has its commit", writer.ops
+            reason = "the writes of a failed transaction must never be visible"
+        elif writer.foot.start_ts >= bad.at:
+            kind = "future-read"
+            reason = f"the writer did not begin until timestamp {writer.foot.start_ts}"
+        else:
+            kind, reason = "aborted-read", "no store has a record of that transaction's commit"
+        return Classification(kind, reason, writer, writer.write_line(bad.key, bad.value))
 
-    def _version_text(self, version: Version | None) -> str:
-        if version is None or not version.commit_ts:
-            return "nothing yet"
-        has_writer = version.writer >= 0
-        by = f" by {self._transactions[version.writer].name}" if has_writer else ""
-        return f"{show(version.value)}, committed at {version.commit_ts}{by}"
 
-    def _ops(self, version: Version) -> Sequence[int]:
-        return self._transactions[version.writer].ops if version.writer >= 0 else ()
+def _version_text(version: Version) -> str:
+    if not version.commit_ts:
+        return "nil (nothing had been committed yet)"
+    return f"{show(version.value)} (committed at timestamp {version.commit_ts})"
 
 
 def _was_acknowledged_before(writer: Transaction, index: int) -> bool:
-    """Whether the commit was acknowledged to its client before an event."""
+    """Return whether the commit was acknowledged to its client before the given event."""
     return writer.fate == "committed" and writer.end is not None and writer.end.index < index

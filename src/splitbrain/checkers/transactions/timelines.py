@@ -1,19 +1,20 @@
 """The versions of each key in commit order, with their writers.
 
-An acknowledged transaction reports its commit timestamp.  If a dump has a different one, the dump
-counts; the invariants compare both.  A transaction with an unknown outcome may still be resolved: by a
-write record in a dump with its start timestamp, or by a read that returned the commit timestamp of a
-value that only this transaction wrote:
+An acknowledged transaction reports its commit timestamp. If a dump has a different one, the dump
+takes precedence, and the invariant checker reports the difference. A transaction with an unknown
+outcome can be resolved by a write record with its start timestamp in a dump, or by a read that
+returned the commit timestamp of a value that only this transaction wrote:
 
-    T7  start 10, put x 5, no reply           unknown
-    T9  get x -> 5, a version of 14           so T7 committed at 14, with all its writes
+    T7  start 10, put x 5, no response        unknown
+    T9  get x -> 5, committed at 14           so T7 committed at 14, with all of its writes
 
-Or the dump has its locks of an async commit on all of its keys.  Then it is committed, at the largest
-``min_commit_ts`` of the locks, before any record exists.  Readers of such a key see the value at once,
-and the locks are removed later, so a dump may still contain them.
+It is also resolved if a dump has its async-commit locks on all of its keys. The transaction is then
+committed at the largest ``min_commit_ts`` of those locks, before any record exists. Readers see its
+values immediately but the locks are removed later, so a dump may still contain them.
 
-A version has no writer if the dump shows a transaction that the history does not have, or if several
-transactions, or one without a footprint, could have written the value.
+A version has no known writer if it comes from a transaction that is in a dump but not in the
+history. The same is true if several transactions, or one without a footprint, could have written
+the value.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ from splitbrain.history.history import freeze
 
 
 class Version(msgspec.Struct, frozen=True):
-    """A committed value of a key (None: deleted); ``writer`` is -1 if unknown."""
+    """A committed value of a key, or None for a deletion. ``writer`` is -1 if unknown."""
 
     commit_ts: int
     writer: int
@@ -39,18 +40,20 @@ class Version(msgspec.Struct, frozen=True):
 
 
 class Timelines:
-    """All commits that are known from completions, dumps and reads, or that are ``supposed``.
+    """All commits known from completions, dumps and reads, plus any that are ``supposed``.
 
     Attributes:
-        commits: a transaction's number -> its commit timestamp.
-        versions: of each key, ascending.
-        writers: of each key, including locks: (commit_ts, number), ascending.
-        unresolved: (key, value) -> transactions that may have committed the value at an unknown time.
-        ghosts: transactions that reportedly failed, with the record that shows their commit.
-        foreign: records of transactions that the history does not have.
-        parts: of dumps, with the index of the dump.
-        locks: of dumps, by start_ts and key.
-        keys: keys that have versions, sorted.
+        commits: the commit timestamp of each transaction, by number.
+        versions: the versions of each key, in commit order.
+        writers: the sorted (commit_ts, number) pairs of the transactions that wrote or locked each
+            key.
+        unresolved: for each (key, value), the transactions that may have committed it at an unknown
+            timestamp.
+        ghosts: transactions that reported a failure, each with the record that shows its commit.
+        foreign: the records of transactions that are not in the history.
+        parts: the parts of all dumps, each with the index of its dump.
+        locks: the locks in the dumps, by start_ts and key.
+        keys: the sorted keys that have versions.
     """
 
     def __init__(
@@ -92,14 +95,14 @@ class Timelines:
         self.keys = sorted(self.versions)
 
     def latest(self, key: str, at: int, *, before: bool = False) -> Version | None:
-        """The latest version committed at or before ``at``; with ``before`` only earlier ones."""
+        """Return the latest version committed at or before ``at`` (strictly, if ``before``)."""
         versions = self.versions.get(key, ())
         bisect = bisect_left if before else bisect_right
         index = bisect(versions, at, key=lambda version: version.commit_ts)
         return versions[index - 1] if index else None
 
     def between(self, key: str, after: int, until: int) -> Iterator[Version]:
-        """Versions committed in (after, until], ascending."""
+        """Yield the versions committed in (after, until], in commit order."""
         versions = self.versions.get(key, ())
         index = bisect_right(versions, after, key=lambda version: version.commit_ts)
         while index < len(versions) and versions[index].commit_ts <= until:
@@ -107,22 +110,22 @@ class Timelines:
             index += 1
 
     def keys_in(self, start: str, end: str) -> Sequence[str]:
-        """The keys with versions in [start, end); end "" is unbounded."""
+        """Return the keys in [start, end) that have versions. An empty ``end`` is unbounded."""
         low = bisect_left(self.keys, start)
         return self.keys[low : bisect_left(self.keys, end) if end else None]
 
     def complete(self, key: str, after: int, index: int) -> bool:
-        """Whether a dump later than event ``index`` has all versions of the key since ``after``."""
+        """Return whether a dump after event ``index`` has all versions of the key since ``after``."""
         return any(
             part.fresh and part.holds(key) and part.known_from <= after and dump_index > index
             for dump_index, part in self.parts
         )
 
     def is_stored(self, key: str, version: Version, record_ts: int) -> bool | None:
-        """Whether the dumps have a version that they should have; None if they need not.
+        """Return whether the dumps contain a version, or None if they are not required to.
 
-        Garbage collection keeps the newest version at the safe point, unless that is a deletion.  A
-        lock with ``record_ts``, the start_ts of the writer's records, counts as well.
+        Garbage collection keeps the newest version at the safe point, unless it is a deletion. A
+        lock whose start_ts is ``record_ts`` also counts as the version.
         """
         if key in self.locks.get(record_ts, {}):
             return True
@@ -137,9 +140,9 @@ class Timelines:
         return False if is_expected else None
 
     def undecided(self, txn: Transaction, key: str, index: int) -> bool:
-        """Whether a dump shows the transaction's lock on the key, but no dump whether it had committed.
+        """Return whether the dumps show a transaction's lock on a key, but not its outcome.
 
-        The primary decides that, or for an async commit all of its keys.
+        The outcome is determined by the primary key or, for an async commit, by all keys.
         """
         locks = self.locks.get(txn.foot.record_ts, {})
         if key not in locks or locks[key].kind not in ("put", "delete"):
@@ -153,7 +156,7 @@ class Timelines:
         )
 
     def _add_records(self) -> dict[tuple[str, int], Version]:
-        """Add the commits that dumps show; returns the versions of unknown transactions."""
+        """Add the commits found in the dumps, and return the versions of unknown transactions."""
         records = [
             record
             for _, part in self.parts
@@ -198,12 +201,12 @@ class Timelines:
                 return txn
         if record.kind != "lock" or not candidates:
             return None
-        # A serializable transaction may lock keys that it only read; members of a group share no key.
+        # A serializable transaction may lock keys that it only read. Group members share no keys.
         fallback = None if candidates[0].foot.group_ts else candidates[0]
         return next((txn for txn in candidates if txn.guards(record.key)), fallback)
 
     def _records_of_locks(self, records: Iterable[WriteRecord]) -> Iterator[WriteRecord]:
-        """The future records of locks whose transaction is committed, by a record or by its locks."""
+        """Yield the records that will replace the locks of already committed transactions."""
         commits = {record.start_ts: record.commit_ts for record in records}
         for start_ts, locks in self.locks.items():
             commit_ts = commits.get(start_ts) or _async_commit_ts(locks)
@@ -214,10 +217,10 @@ class Timelines:
     def _resolve_by_reads(
         self, unattributed: Iterable[tuple[str, int]], has_unknown_writers: bool
     ) -> dict[tuple[str, int], Version]:
-        """Find the writers of versions that were read, but have no known writer.
+        """Find the writers of versions that were read but have no known writer.
 
-        Returns the versions that several transactions could have written; with ``has_unknown_writers``
-        operations without a footprint could have, too.
+        Return the versions whose writer is ambiguous. If ``has_unknown_writers`` is true, an
+        operation without a footprint could have written any of them.
         """
         attributed = {
             (key, commit_ts)
@@ -262,10 +265,10 @@ class Timelines:
 
 
 def _async_commit_ts(locks: Mapping[str, LockRecord]) -> int:
-    """The commit timestamp of an async commit if every key was locked, or 0.
+    """Return the commit timestamp of an async commit if all its keys are locked, or else 0.
 
-    The dumps may be of different times: whoever finds a key without its lock makes sure that there
-    will never be one.
+    It is safe to combine dumps taken at different times, because a resolver that finds a key
+    unlocked ensures that it can never be locked later.
     """
     primary = next((lock for key, lock in locks.items() if key == lock.primary), None)
     if primary is None or primary.secondaries is None:

@@ -1,25 +1,27 @@
-"""The timestamp replay: judges transactions by their own timestamps.
+"""The timestamp replay, which checks transactions against their own timestamps.
 
-If start and commit timestamps are known, no order has to be searched for: each read has one right
-answer, and two writers either overlap or do not (Chronos, ICDE 2025; lock intervals as in TiKV).  The
-replay takes O(n log n).  These are its rules:
+If the start and commit timestamps are known, there is no need to search for an order. Each read has
+exactly one correct result, and two writers either overlap or do not (Chronos, ICDE 2025; lock
+intervals as in TiKV). The replay takes O(n log n) and checks these rules:
 
-1. each read returns the latest commit at or before its timestamp (:mod:`.reads`), also in transactions
-   that failed or have an unknown outcome: a store answers them by the same rule;
-2. no two writers of a key overlap, and no two commit at the same timestamp (:mod:`.order`);
-3. the reads of a serializable transaction are still up to date when it commits;
-4. a transaction that starts after another was acknowledged sees it;
-5. on keys of the test, no store has a commit of a transaction that reportedly failed
-   (``ghost-commit``), or that no client started (``foreign-commit``).
+1. Each read returns the latest commit at or before its timestamp (:mod:`.reads`). This includes
+   reads in transactions that failed or have an unknown outcome, because the store serves them in
+   the same way.
+2. No two writers of a key overlap or commit at the same timestamp (:mod:`.order`).
+3. The reads of a serializable transaction are still up to date when it commits.
+4. A transaction sees every transaction that was acknowledged before it started.
+5. On the test's keys, no store has a commit of a transaction that reported a failure
+   (``ghost-commit``) or that no client started (``foreign-commit``).
 
-Each transaction is judged by its own level.  Anomalies that its level allows are listed under
-``allowed``.  Without enough evidence the verdict is unknown with reason ``no-evidence``: some
-transactions have no timestamps, or only a transaction with an unknown outcome explains a read, and no
-commit time for it explains the whole history (``supposed_commits``).
+Each transaction is checked against its own isolation level, and anomalies that this level allows
+are listed under ``allowed``. The verdict is unknown, with reason ``no-evidence``, if some
+transactions have no timestamps. It is also unknown if a read can only be explained by a transaction
+with an unknown outcome, and no commit timestamp for that transaction explains the whole history
+(see ``supposed_commits``).
 
-``stats``: transactions, committed, aborted, unknown, resolved (unknown ones that evidently committed,
-or are ``supposed`` to), levels, paths, reads, writes, allowed {kind: {count, ops}}, open_reads,
-untimed_reads, untraced, bare.
+``stats`` contains transactions, committed, aborted, unknown, resolved (transactions with an unknown
+outcome that are known or assumed to have committed), levels, paths, reads, writes, allowed {kind:
+{count, ops}}, open_reads, untimed_reads, untraced and bare.
 """
 
 from __future__ import annotations
@@ -29,17 +31,17 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 
 from splitbrain.checkers.budget import Budget
-from splitbrain.checkers.result_text import LISTED_MAX, anomaly
+from splitbrain.checkers.result_text import LISTED_MAX, because
 from splitbrain.checkers.transactions.evidence import dumps_of
 from splitbrain.checkers.transactions.order import (
+    allowed_clashes,
+    clash_anomaly,
     late_starts,
-    lawful,
     overlaps,
     overtaken,
     plain_reads,
-    sentence,
 )
-from splitbrain.checkers.transactions.reads import FOREVER, Naming, Reads, judge_reads
+from splitbrain.checkers.transactions.reads import FOREVER, ReadClassifier, Reads, check_reads
 from splitbrain.checkers.transactions.timelines import Timelines
 from splitbrain.checkers.transactions.transactions import (
     Gathered,
@@ -52,39 +54,40 @@ from splitbrain.errors import RequestError
 from splitbrain.history.history import History
 
 _ASSUMED: Final = (
-    "keys begin absent, and only the history's clients write them",
+    "all keys are initially absent, and only the clients in the history write them",
     "clients report their timestamps correctly",
 )
-_SUPPOSED: Final = "a transaction with an unknown outcome committed if others read its writes"
+_SUPPOSED: Final = (
+    "a transaction with an unknown outcome committed if another transaction read its writes"
+)
 
 
 class _Replay:
-    """The result for one set of commit timestamps."""
+    """The result of the replay for one set of commit timestamps."""
 
     def __init__(self, gathered: Gathered, lines: Timelines) -> None:
         self.gathered, self.lines = gathered, lines
-        self.reads = judge_reads(gathered, lines)
+        self.reads = check_reads(gathered, lines)
         rules = overlaps, overtaken, late_starts
         self.clashes = [clash for rule in rules for clash in rule(gathered, lines)]
         self.stray_records = [*_stray_records(gathered, lines)]
         self.anomaly_count = len(self.reads.bad) + len(self.clashes) + len(self.stray_records)
 
     def anomalies(self, end: int) -> Sequence[Anomaly]:
-        """The first anomalies of each rule, sorted by their last event; ``end`` if one has no event."""
+        """Return the first anomalies of each rule, sorted by last event (``end`` if there is none)."""
         transactions = self.gathered.transactions
-        naming = Naming(transactions, self.lines, self.reads)
-        anomalies = [naming.anomaly(bad) for bad in self.reads.bad[:LISTED_MAX]]
-        for clash in self.clashes[:LISTED_MAX]:
-            first, second = (transactions[n].ops for n in (clash.first, clash.second))
-            text, key = sentence(clash, self.gathered, self.lines), clash.key or None
-            ops = (*first, *second)
-            anomalies.append(anomaly(clash.kind, text, *ops, key=key, culprit=second[-1]))
+        classifier = ReadClassifier(transactions, self.lines, self.reads)
+        anomalies = [classifier.anomaly(bad) for bad in self.reads.bad[:LISTED_MAX]]
+        anomalies += [
+            clash_anomaly(clash, self.gathered, self.lines)
+            for clash in self.clashes[:LISTED_MAX]
+        ]
         anomalies += self.stray_records[:LISTED_MAX]
         return sorted(anomalies, key=lambda anomaly: max(anomaly.ops, default=end))
 
 
 class TimestampChecker:
-    """Each transaction read and wrote what its timestamps allow."""
+    """Checks that each transaction read and wrote only what its timestamps allow."""
 
     def check(self, history: History, options: Mapping[str, Any], budget: Budget) -> Result:
         try:
@@ -114,13 +117,15 @@ class TimestampChecker:
             f"{number} {text}" for text, number in missing_evidence.items() if number
         )
         verdict, reason = VALID, None
-        summary = f"{stats['committed']} transactions, {reads.judged} reads by their timestamps"
+        summary = "all reads and commits are consistent with their timestamps"
         if stats["allowed"]:
             allowed = (f"{entry['count']} {kind}" for kind, entry in stats["allowed"].items())
-            summary += f" ({' and '.join(allowed)}, which the level allows)"
-        summary += " are right"
+            summary += (
+                f"; the isolation level allows the anomalies found ({', '.join(allowed)})"
+            )
         if anomalies:
-            verdict, summary = INVALID, f"{anomalies[0].explanation}; {count} anomalies"
+            verdict, summary = INVALID, anomalies[0].explanation
+            summary += f"; {count} anomalies in total" if count > 1 else ""
         elif not gathered.transactions and not gathered.bare:
             verdict, reason, summary = UNKNOWN, "vacuous", "no transaction has a timestamp"
         elif undecided:
@@ -138,21 +143,36 @@ class TimestampChecker:
 
 
 def _stray_records(gathered: Gathered, lines: Timelines) -> Iterator[Anomaly]:
-    """Records in a dump that should not exist."""
+    """Yield an anomaly for each commit record in a dump that should not exist."""
     for number, record in lines.ghosts:
         txn = gathered.transactions[number]
-        text = f"key {record.key}: {txn.name} failed, but was committed at {record.commit_ts}"
-        yield Anomaly(kind="ghost-commit", explanation=text, ops=txn.ops, key=record.key)
+        reason = f"the store has a record of its commit at timestamp {record.commit_ts}"
+        steps = (
+            txn.line(
+                f"received a failure for its {txn.invoke.f} (start_ts {txn.foot.start_ts})"
+            ),
+            because(f"a failed transaction must have no effect, but {reason}"),
+        )
+        text = f"key {record.key}: {txn.name} failed, but {reason}"
+        yield Anomaly(
+            kind="ghost-commit", explanation=text, ops=txn.ops, key=record.key, steps=steps
+        )
     if gathered.untraced or gathered.bare:
         return
     touched_keys = {key for txn in gathered.transactions for key in (*txn.writes, *txn.locked)}
     for record in lines.foreign:
         if record.key in touched_keys:
-            text = (
-                f"key {record.key}: committed at {record.commit_ts} by start {record.start_ts}, which "
-                "no client started"
+            found = (
+                f"the store has a commit at timestamp {record.commit_ts} by a transaction with "
+                f"start_ts {record.start_ts}"
             )
-            yield Anomaly(kind="foreign-commit", explanation=text, key=record.key)
+            reason = "no client started that transaction"
+            yield Anomaly(
+                kind="foreign-commit",
+                explanation=f"key {record.key}: {found}, but {reason}",
+                key=record.key,
+                steps=(because(found), because(reason)),
+            )
 
 
 def _stats(gathered: Gathered, lines: Timelines, reads: Reads) -> dict[str, Any]:
@@ -183,9 +203,9 @@ def _stats(gathered: Gathered, lines: Timelines, reads: Reads) -> dict[str, Any]
 
 
 def _allowed(gathered: Gathered, lines: Timelines) -> dict[str, Any]:
-    """How often each allowed anomaly occurred, and the operations of the first one."""
+    """Return the count of each allowed anomaly, and the operations of its first occurrence."""
     allowed: dict[str, dict[str, Any]] = {}
-    for clash in lawful(gathered, lines):
+    for clash in allowed_clashes(gathered, lines):
         pair = (gathered.transactions[clash.first], gathered.transactions[clash.second])
         ops = sorted({index for txn in pair for index in txn.ops})
         entry = allowed.setdefault(clash.kind, {"count": 0, "ops": ops, "key": clash.key})
@@ -193,21 +213,23 @@ def _allowed(gathered: Gathered, lines: Timelines) -> dict[str, Any]:
     return allowed
 
 
-# --- commits of unknown outcome ---------------------------------------------------------------
+# --- commits with an unknown outcome ----------------------------------------------------------
 
 
 def supposed_commits(gathered: Gathered, lines: Timelines, reads: Reads) -> Mapping[int, int]:
-    """Commit timestamps of the transactions that open reads saw; empty if they cannot explain all.
+    """Guess commit timestamps for the transactions that open reads saw.
 
-    If no store shows the commit, clients may: a read of the transaction's value proves that it
-    committed, at the latest at the timestamp of that read.  The best guess is the latest timestamp
-    that its readers and the next writers allow, because reads that missed it have earlier timestamps.
+    Return an empty mapping if they cannot explain all open reads.
 
-        T7  start 10, put x 5, no reply             unknown
-        T8  as of 12: x is absent                   so not until 12,
-        T9  as of 14: x is 5                        and by 14
+    Even if no dump shows a commit, a read of the transaction's value proves that it committed no
+    later than the timestamp of that read. The best guess is the latest timestamp that its readers
+    and the following writers allow, because any reads that missed it have earlier timestamps.
 
-    A guess proves nothing; the replay must show that it explains the whole history.
+        T7  start 10, put x 5, no response          unknown
+        T8  at 12: x is absent                      so T7 committed after 12
+        T9  at 14: x is 5                           and no later than 14
+
+    The guess counts only if a second replay shows that it explains the whole history.
     """
     if reads.ambiguous:
         return {}
@@ -226,7 +248,7 @@ def supposed_commits(gathered: Gathered, lines: Timelines, reads: Reads) -> Mapp
 def _next_writers(
     txn: Transaction, gathered: Gathered, lines: Timelines, commits: Mapping[int, int]
 ) -> Iterator[int]:
-    """Until when the transaction could own each of its keys, as others committed them afterwards."""
+    """Yield upper bounds on the commit timestamp, from later writers of the same keys."""
     for key in (*txn.writes, *txn.locked):
         writers = [*lines.writers.get(key, ())]
         writers += [
@@ -240,7 +262,7 @@ def _next_writers(
 
 
 def _next_versions(txn: Transaction, lines: Timelines) -> Iterator[int]:
-    """Until when each read of a serializable transaction was up to date."""
+    """Yield the last timestamp at which each read of a serializable transaction was current."""
     if txn.foot.isolation == "serializable":
         for key, at in plain_reads(txn, lines):
             next_version = next(lines.between(key, at, FOREVER), None)
@@ -249,7 +271,7 @@ def _next_versions(txn: Transaction, lines: Timelines) -> Iterator[int]:
 
 
 def _refuted(txn: Transaction, lines: Timelines, commit_ts: int, index: int) -> bool:
-    """Whether a store that was dumped after event ``index`` should have the commit and does not."""
+    """Return whether a dump taken after event ``index`` should contain the commit but does not."""
     return any(
         lines.complete(key, commit_ts, index) and not lines.undecided(txn, key, index)
         for key in txn.writes

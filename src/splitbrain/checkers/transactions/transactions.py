@@ -1,12 +1,13 @@
-"""The transactions of a history: their outcomes, reads and writes.
+"""The transactions of a history, with their outcomes, reads and writes.
 
     completion                          fate
     ok                                  committed
-    fail                                aborted: it certainly did not happen
+    fail                                aborted (it definitely had no effect)
     info, or none                       unknown
 
-An operation counts if its completion has a footprint (:mod:`.evidence`).  Without a start timestamp, an
-ok operation is *bare*, and one with an unknown outcome is *untraced*: it may have written anything.
+An operation is treated as a transaction if its completion has a footprint (:mod:`.evidence`). A
+successful operation without a start timestamp is called *bare*. One with an unknown outcome and no
+start timestamp is called *untraced*, and may have written anything.
 """
 
 from __future__ import annotations
@@ -16,12 +17,15 @@ from typing import Any, Final, Literal
 
 import msgspec
 
+from splitbrain.checkers import verdict
+from splitbrain.checkers.result_text import show
+from splitbrain.checkers.result_text import step as event_line
 from splitbrain.checkers.transactions.evidence import WRITES, Footprint, Step, within
 from splitbrain.history.history import History, freeze
 from splitbrain.history.op import Op
 
 OTHER: Final = frozenset({"dump", "timestamp"})
-"""Functions that are no transactions."""
+"""Functions that are not transactions."""
 
 Level = Literal["snapshot", "read-committed", "serializable", "locking", "mixed"]
 
@@ -33,11 +37,11 @@ class Transaction(msgspec.Struct, frozen=True, eq=False):
     """One transaction.
 
     Attributes:
-        number: its index among the transactions, by invocation.
-        writes: the last value that it wrote to each key, made hashable; None: deleted.
-        passing: values that it wrote to a key and overwrote itself.
-        locked: keys that it locked until its commit and did not write.
-        lock_read_ts: of each key that it read under a lock, the timestamp of the first such read.
+        number: its index among the transactions, in invocation order.
+        writes: the last value that it wrote to each key, in hashable form, or None for a deletion.
+        passing: the intermediate values that it wrote to each key and then overwrote.
+        locked: the keys that it locked until its commit but did not write.
+        lock_read_ts: the timestamp of its first locking read of each key.
     """
 
     number: int
@@ -52,28 +56,51 @@ class Transaction(msgspec.Struct, frozen=True, eq=False):
 
     @property
     def name(self) -> str:
-        """How texts call the transaction."""
-        return f"{self.invoke.f} of process {self.invoke.process} (start {self.foot.start_ts})"
+        """A description of the transaction for messages."""
+        return (
+            f"process {self.invoke.process}'s {self.invoke.f} (start_ts {self.foot.start_ts})"
+        )
 
     @property
     def ops(self) -> tuple[int, ...]:
         return (self.invoke.index,) if self.end is None else (self.invoke.index, self.end.index)
 
-    def holds_from(self, key: str) -> int:
-        """The timestamp from which nobody else may commit the key, until the transaction commits.
+    def line(self, action: str) -> verdict.Step:
+        """Return a line of evidence at the transaction's last event, such as "process 3 read 5"."""
+        return event_line(self.end or self.invoke, f"process {self.invoke.process} {action}")
 
-        If it locked a key twice and read it under the first lock, that one counts: it missed what
-        another transaction committed between the two.
+    def outcome_text(self, commit_ts: int = 0) -> str:
+        """Describe the outcome as a clause.  ``commit_ts`` is the commit timestamp, if known."""
+        at = f" at timestamp {commit_ts}" if commit_ts else ""
+        if self.fate == "committed":
+            return f"committed{at}"
+        if self.fate == "aborted":
+            return f"committed{at} but reported a failure" if at else "failed"
+        return f"committed{at} without an acknowledgment" if at else "has an unknown outcome"
+
+    def write_line(self, key: str, value: Any, commit_ts: int = 0) -> verdict.Step:
+        """Return a line of evidence for one of its writes.  A value of None is a deletion."""
+        action = f"deleted key {key}" if value is None else f"wrote {show(value)} to key {key}"
+        return self.line(f"{action} in a transaction that {self.outcome_text(commit_ts)}")
+
+    def holds_from(self, key: str) -> int:
+        """Return the timestamp from which the transaction owns the key, until it commits.
+
+        If it locked the key twice and read it under the first lock, the first lock counts, because
+        that read missed anything committed between the two.
         """
         last = self.foot.for_update_ts.get(key, self.foot.start_ts)
         return self.lock_read_ts.get(key, last)
 
     def touches(self, key: str) -> bool:
-        """Whether its commit leaves a record of the key."""
+        """Return whether its commit leaves a record on the key."""
         return key in self.writes or key in self.locked or self.guards(key)
 
     def guards(self, key: str) -> bool:
-        """Whether it is serializable and read the key without a lock: the store may have locked it."""
+        """Return whether it is serializable and read the key without an explicit lock.
+
+        The store may have locked such a key implicitly.
+        """
         return self.foot.isolation == "serializable" and any(
             step.key == key if step.kind == "get" else key in dict(step.value or ())
             for _, step in self.outside_reads()
@@ -81,9 +108,10 @@ class Transaction(msgspec.Struct, frozen=True, eq=False):
         )
 
     def outside_reads(self) -> Iterator[tuple[int, Step]]:
-        """Reads with the index of their step, without those of keys that it had written itself.
+        """Yield (step index, step) for each read of a key that it had not yet written itself.
 
-        Scans are all included; their keys in ``written_before`` are not outside reads.
+        All scans are included. Use ``written_before`` to exclude the keys in a scan that it had
+        written.
         """
         written_keys: set[Any] = set()
         for number, step in enumerate(self.foot.steps):
@@ -95,7 +123,7 @@ class Transaction(msgspec.Struct, frozen=True, eq=False):
                 yield number, step
 
     def read_outside(self, key: str) -> bool:
-        """Whether it read the key, or scanned a range that has the key, before it wrote the key."""
+        """Return whether it read the key, or scanned a range containing it, before writing it."""
         return any(
             within(key, *step.scanned) and key not in self.written_before(number)
             if step.kind == "scan"
@@ -104,7 +132,7 @@ class Transaction(msgspec.Struct, frozen=True, eq=False):
         )
 
     def written_before(self, place: int) -> frozenset[str]:
-        """The keys that it had written before a step: from then on it reads its own values."""
+        """Return the keys written before the given step, for which it reads its own values."""
         return frozenset(step.key for step in self.foot.steps[:place] if step.kind in WRITES)
 
 
@@ -112,8 +140,8 @@ class Gathered(msgspec.Struct, frozen=True):
     """The result of ``gather``.
 
     Attributes:
-        transactions: by invocation.
-        bare: ok completions without timestamps.
+        transactions: the transactions, in invocation order.
+        bare: successful completions without timestamps.
         untraced: invocations with an unknown outcome and no start timestamp.
     """
 
@@ -122,10 +150,10 @@ class Gathered(msgspec.Struct, frozen=True):
     untraced: tuple[Op, ...]
 
     def by_record(self) -> dict[int, list[Transaction]]:
-        """The transactions by the start_ts of their records.
+        """Group the transactions by the start_ts of their records.
 
-        Readers of an older version are left out.  They leave no records, and the version may be the
-        start_ts of a writer.
+        Readers of an older version are omitted, because they leave no records and their version may
+        equal a writer's start_ts.
         """
         by_record: dict[int, list[Transaction]] = {}
         for txn in self.transactions:
@@ -135,10 +163,10 @@ class Gathered(msgspec.Struct, frozen=True):
 
 
 def gather(history: History) -> Gathered:
-    """The transactions of a history.
+    """Collect the transactions of a history.
 
     Raises:
-        ValueError: a footprint does not have its format.
+        ValueError: a footprint is malformed.
     """
     transactions: list[Transaction] = []
     bare: list[Op] = []
@@ -157,11 +185,11 @@ def gather(history: History) -> Gathered:
 
 
 def level_of(transaction: Transaction) -> Level:
-    """The level of a transaction, by what it did.
+    """Return the effective level of a transaction, based on what it did.
 
-    ``locking``: pessimistic, and all of its reads lock, which is serializable.  ``mixed``: pessimistic
-    with some plain reads; the level allows that an update between such a read and a write of the same
-    key is lost.
+    ``locking`` means that it is pessimistic and all of its reads take locks, which makes it
+    serializable. ``mixed`` means that it is pessimistic but has some plain reads. That level allows
+    an update to be lost if it falls between a plain read and a write of the same key.
     """
     foot = transaction.foot
     if foot.isolation != "snapshot":
@@ -180,7 +208,9 @@ def _footprint(end: Op | None) -> Footprint | None:
     try:
         return msgspec.convert(end.ext, Footprint)
     except msgspec.ValidationError as error:
-        raise ValueError(f"event {end.index}: no footprint: {error}") from error
+        raise ValueError(
+            f"event {end.index}: invalid transaction footprint in ext: {error}"
+        ) from error
 
 
 def _transaction(number: int, invoke: Op, end: Op | None, foot: Footprint) -> Transaction:

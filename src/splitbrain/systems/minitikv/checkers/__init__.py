@@ -1,1 +1,1 @@
-"""The checkers of the workloads in ``systems.minitikv.workloads``."""
+"""Checkers for the workloads in ``systems.minitikv.workloads``."""

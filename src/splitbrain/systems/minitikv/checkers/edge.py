@@ -1,26 +1,30 @@
-"""``edge``: what devices wrote through their proxies is in the cluster, each element once and in order.
+"""Checks that writes made through edge proxies reach the cluster exactly once and in order.
 
-Each device appends unique elements to a list that it may share with others.  A ``write``, with the
-device as key, is ok once the device's proxy has accepted the element.  A ``read`` returns the device's
-list from one of two sources:
+Each device appends unique elements to a list, which it may share with other devices. A ``write``
+has the device as its key, and succeeds once the device's proxy has accepted the element. A ``read``
+returns the device's list from one of two sources:
 
-- the device's proxy.  ``ext`` has ``age_ms``: the list is that of the cluster at most so long ago,
-  followed by the device's own writes that still waited in the proxy;
-- the cluster itself, without an age.  Whatever the device wrote before must be there, so such a read
-  comes at the end, when the proxy has delivered everything.
+- The device's proxy. The result is the cluster's list as of at most ``age_ms`` (in ``ext``) ago,
+  followed by the device's own writes that were still queued in the proxy.
+- The cluster itself, in which case there is no age. The result must include all earlier writes of
+  the device, so these reads happen at the end, after the proxy has delivered everything.
 
-An element is *known* to be in the cluster from the end of the first read that shows it and was not made
-by its own device's proxy.  Anomalies:
+An element is *known* to be in the cluster once a read returns it, unless that read was served by
+the proxy of the device that wrote it. The anomalies are:
 
-- ``lost-element``: acknowledged or known, and the cluster does not have it;
-- ``duplicate-element``, ``phantom-element``, ``future-read``, ``failed-write-visible``: it is there
-  twice, nobody wrote it, not yet, or its write had been refused;
-- ``out-of-order``: of two writes of one device, one after the other, the second is there alone, or
-  before the first;
-- ``stale-beyond-bound``: a proxy's read lacks what was known longer ago than the age that it stated;
-- ``stale-read``: a proxy's read lacks an acknowledged write of its own device.
+- ``lost-element``: an acknowledged or known element is missing from the cluster.
+- ``duplicate-element``: an element occurs twice.
+- ``phantom-element``: an element was never written.
+- ``future-read``: an element was read before it was written.
+- ``failed-write-visible``: an element was read although its write was rejected.
+- ``out-of-order``: the later of two sequential writes of a device appears before the earlier one,
+  or without it.
+- ``stale-beyond-bound``: a proxy read misses an element that has been known for longer than the
+  read's stated age.
+- ``stale-read``: a proxy read misses an acknowledged write of its own device.
 
-Without a later read of the cluster itself an acknowledged write is not judged: ``unread``.
+An acknowledged write that is not followed by a read of the cluster cannot be checked, and makes the
+verdict unknown with reason ``unread``.
 """
 
 from __future__ import annotations
@@ -32,25 +36,25 @@ from typing import Any, Final
 import msgspec
 
 from splitbrain.checkers.budget import Budget
-from splitbrain.checkers.result_text import anomaly, quantiles, result, unknown
-from splitbrain.checkers.time_text import exact, when
-from splitbrain.checkers.verdict import Anomaly, Result, sort_anomalies
+from splitbrain.checkers.result_text import anomaly, because, quantiles, result, step, unknown
+from splitbrain.checkers.time_text import when
+from splitbrain.checkers.verdict import Anomaly, Result, Step, sort_anomalies
 from splitbrain.history.history import History
 from splitbrain.history.op import Op
 
 AGE: Final = "age_ms"
-"""In the ``ext`` of a proxy's read."""
+"""The field in the ``ext`` of a proxy read that holds its age."""
 
 _NEVER: Final = 1 << 62
 _QUANTILES: Final = (0.5, 0.95, 1.0)
 
 
 class _Write(msgspec.Struct):
-    """An element and its operation.
+    """An element and the operation that wrote it.
 
     Attributes:
-        acknowledged: index of the completion, if that was ok.
-        known_by: the end of the first read that proves it to be in the cluster.
+        acknowledged: the index of the completion, if it was ok.
+        known_by: the completion of the first read that proves the element to be in the cluster.
     """
 
     element: Any
@@ -64,7 +68,7 @@ class _Write(msgspec.Struct):
 
 
 class _Read(msgspec.Struct, frozen=True):
-    """A successful read; ``age_ns`` is None for one of the cluster itself."""
+    """A successful read. ``age_ns`` is None for a read of the cluster itself."""
 
     invoke: Op
     end: Op
@@ -72,19 +76,19 @@ class _Read(msgspec.Struct, frozen=True):
 
     @property
     def as_of_ns(self) -> int:
-        """What the cluster had before this moment the read must show."""
+        """The read must include everything that the cluster had before this time."""
         return self.invoke.time_ns - (self.age_ns or 0)
 
 
 class EdgeChecker:
-    """Every acknowledged write is there once and in order, and no read is older than it says."""
+    """Checks that acknowledged writes appear once and in order, and reads are as fresh as stated."""
 
     def check(self, history: History, options: Mapping[str, Any], budget: Budget) -> Result:
         devices = _Devices(history)
         problems: list[Anomaly] = []
         for read in devices.reads:
             if budget.exceeded():
-                return unknown("budget", "the budget ended before all reads were judged")
+                return unknown("budget", "the budget ran out before all reads were checked")
             problems += chain(devices.wrong_elements(read), devices.missing_elements(read))
         anomalies = _first_of_each_element(problems)
         acknowledged = [w for w in devices.writes.values() if w.acknowledged < _NEVER]
@@ -99,18 +103,18 @@ class EdgeChecker:
         }
         if unread and not anomalies:
             text = (
-                f"{len(unread)} of {len(acknowledged)} acknowledged writes were not looked for"
+                f"{len(unread)} of {len(acknowledged)} acknowledged writes could not be "
+                "verified"
             )
-            return unknown("unread", f"{text} in the cluster at the end", stats=stats)
-        summary = (
-            f"{len(acknowledged)} writes of {len(devices.by_device)} devices are in the cluster, "
-            "each once and in order"
-        )
+            return unknown(
+                "unread", f"{text}, because no later read of the cluster succeeded", stats=stats
+            )
+        summary = "every acknowledged write is in the cluster, exactly once and in order"
         return result("edge", anomalies, stats, summary)
 
 
 def _first_of_each_element(problems: Sequence[Anomaly]) -> Sequence[Anomaly]:
-    """One anomaly for each element, the most telling one: a lost element is missing in every read."""
+    """Keep only the most severe anomaly per element, as a lost one is missing from every read."""
     first: dict[Any, Anomaly] = {}
     for problem in sort_anomalies(problems):
         assert problem.picture is not None
@@ -122,9 +126,9 @@ class _Devices:
     """The writes and reads of a history.
 
     Attributes:
-        writes: by element.
-        by_device: the writes of each device, in the order of their invocations.
-        reads: in the order of their ends.
+        writes: the writes, by element.
+        by_device: the writes of each device, in invocation order.
+        reads: the reads, in completion order.
     """
 
     def __init__(self, history: History) -> None:
@@ -147,9 +151,9 @@ class _Devices:
             self._learn(read)
 
     def _learn(self, read: _Read) -> None:
-        """Note which elements this read makes known, and which devices share the list."""
+        """Record which elements this read makes known, and which devices share its list."""
         reader = read.invoke.key
-        # All devices of one list share one dictionary.
+        # All devices that share a list also share one dictionary.
         devices = self._devices_of_list.setdefault(reader, {reader: None})
         for element in read.end.value:
             write = self.writes.get(element)
@@ -169,39 +173,49 @@ class _Devices:
             )
 
     def last_cluster_read(self, write: _Write) -> int:
-        """Index of the last time that the cluster was asked for the list of this write's device."""
+        """Return the index of the last cluster read by this write's device, or -1."""
         return self._last_cluster_read.get(write.invoke.key, -1)
 
     def wrong_elements(self, read: _Read) -> Iterator[Anomaly]:
-        """Elements that should not be where they are."""
-        latest_write: dict[Any, _Write] = {}  # of each device, the one that began last
+        """Yield anomalies for elements that should not be in the result, or are out of order."""
+        latest_write: dict[Any, _Write] = {}  # the most recently invoked write of each device
         seen_elements = set()
         for element in read.end.value:
             write = self.writes.get(element)
             if element in seen_elements:
-                text = f"{element} is there twice"
+                text = f"the list contains {element} twice"
                 yield _anomaly(element, "duplicate-element", text, read, write)
                 continue
             seen_elements.add(element)
             if write is None:
-                yield _anomaly(element, "phantom-element", f"nobody wrote {element}", read)
+                yield _anomaly(
+                    element,
+                    "phantom-element",
+                    f"the list contains {element}, which no device wrote",
+                    read,
+                )
                 continue
             if write.invoke.index > read.end.index:
-                text = f"{element} was written only at {when(write.invoke)}"
+                text = (
+                    f"the list contains {element}, whose write began after the read had ended"
+                )
                 yield _anomaly(element, "future-read", text, read, write)
             elif write.end is not None and write.end.type == "fail":
-                text = f"the write of {element} had been refused"
+                text = f"the list contains {element}, whose write was rejected"
                 yield _anomaly(element, "failed-write-visible", text, read, write)
             device = write.invoke.key
             latest = latest_write.setdefault(device, write)
             if write.acknowledged < latest.invoke.index:
-                text = f"{latest.element} stands before {element}, which device {device} wrote first"
+                text = (
+                    f"the list has {latest.element} before {element}, but device {device} "
+                    f"wrote {element} first"
+                )
                 yield _anomaly(element, "out-of-order", text, read, write, latest)
             elif write.invoke.index > latest.invoke.index:
                 latest_write[device] = write
 
     def missing_elements(self, read: _Read) -> Iterator[Anomaly]:
-        """Elements that should be there."""
+        """Yield anomalies for elements that are missing from the result."""
         seen_elements = set(read.end.value)
         for device in self._devices_of_list[read.invoke.key]:
             writes = self.by_device.get(device, ())
@@ -216,37 +230,66 @@ class _Devices:
         is_own = write.invoke.key == read.invoke.key and write.acknowledged < read.invoke.index
         known_by = write.known_by
         was_known = known_by is not None and known_by.time_ns < read.as_of_ns
-        subject = (
-            f"{write.element}, which device {write.invoke.key} wrote at {when(write.invoke)},"
-        )
+        element = write.element
         if read.age_ns is None and (is_own or was_known):
-            text = f"{subject} is not in the cluster"
-            return _anomaly(write.element, "lost-element", text, read, write)
+            text = f"{element} is missing from the cluster"
+            proof = None if is_own else known_by
+            return _anomaly(element, "lost-element", text, read, write, known_by=proof)
         if was_known:
-            assert known_by is not None
             text = (
-                f"{subject} was in the cluster by {when(known_by)}, and is missing in a list that is "
-                f"said to be {exact(read.age_ns or 0)} old"
+                f"the list is missing {element}, which was already in the cluster at the time that "
+                "the list claims to reflect"
             )
-            return _anomaly(write.element, "stale-beyond-bound", text, read, write)
+            return _anomaly(element, "stale-beyond-bound", text, read, write, known_by=known_by)
         if is_own:
-            text = f"{subject} is missing in its own list"
-            return _anomaly(write.element, "stale-read", text, read, write)
+            text = f"the list is missing {element}, but a device must see its own writes"
+            return _anomaly(element, "stale-read", text, read, write)
         if last is not None and write.acknowledged < last.invoke.index:
-            text = f"{subject} is missing, and {last.element}, which it wrote later, is there"
-            return _anomaly(write.element, "out-of-order", text, read, write, last)
+            text = (
+                f"the list has {last.element} without {element}, which device {write.invoke.key} "
+                "wrote first"
+            )
+            return _anomaly(element, "out-of-order", text, read, write, last)
         return None
 
 
 def _anomaly(
-    element: Any, kind: str, text: str, read: _Read, *writes: _Write | None
+    element: Any,
+    kind: str,
+    text: str,
+    read: _Read,
+    *writes: _Write | None,
+    known_by: Op | None = None,
 ) -> Anomaly:
-    ops: Sequence[Op] = [write.end or write.invoke for write in writes if write is not None]
-    explanation = f"the read of device {read.invoke.key} at {when(read.end)}: {text}"
-    culprit = read.end.index
+    """Build an anomaly.  ``known_by`` is the read that proved the element to be in the cluster."""
+    device = read.invoke.key
+    steps = [_write_step(write) for write in writes if write is not None]
+    ops = [line.op for line in steps]
+    if known_by is not None:
+        steps.append(step(known_by, f"another read found {element} in the cluster"))
+    source = "the cluster"
+    if read.age_ns is not None:
+        source = f"its proxy, which claimed an age of at most {read.age_ns / 1e6:g} ms"
+    steps.append(step(read.end, f"device {device} read its list from {source}"))
     return anomaly(
-        kind, explanation, *ops, read.end, key=read.invoke.key, culprit=culprit, element=element
+        kind,
+        f"device {device} read its list at {when(read.end)}: {text}",
+        *ops,
+        read.end,
+        key=device,
+        culprit=read.end.index,
+        steps=(*sorted(steps, key=lambda line: line.op), because(text)),
+        element=element,
     )
+
+
+def _write_step(write: _Write) -> Step:
+    outcomes = {"ok": "its proxy accepted it", "fail": "its proxy rejected it"}
+    outcome = outcomes.get(
+        "" if write.end is None else write.end.type, "the outcome is unknown"
+    )
+    text = f"device {write.invoke.key} wrote {write.element}, and {outcome}"
+    return step(write.end or write.invoke, text)
 
 
 CHECKERS = {"edge": EdgeChecker}

@@ -1,16 +1,21 @@
-"""Are the replicas of each region equal?  An operation ``replicas`` compares their hashes.
+"""Checks that the replicas of each region are identical, using the hashes from ``replicas``.
 
-Its ok value is a list with an entry for each region: ``region``, ``index`` of the log entry at which
-all replicas hashed, ``roots`` by node, ``skipped`` (node: why it made no hash) and, if roots differ,
-``diff``:  for each ``column``, ``key`` and ``version`` what each node ``held``, None for nothing.
+A successful ``replicas`` operation returns a list with one entry per region:
 
-Two different roots at one index are an anomaly.  Replicas that skipped are only counted; if fewer
-than two replicas of a region were compared, the verdict is unknown.
+    region    the ID of the region
+    index     the log index at which all replicas computed their hashes
+    roots     the root hash of each node
+    skipped   for each node that computed no hash, the reason
+    diff      if the roots differ: each ``column``, ``key`` and ``version`` that differs, with
+              the value that each node ``held`` (None if absent)
 
-An operation that waits for recovery also reports what is ``unfinished`` in a region: texts such as "has
-a learner".  It is repeated until nothing is unfinished and no replica skipped.  If a region does not
-get there, the verdict is unknown, because it may still recover.  Regions may be split, merged and moved
-without end, as long as each of them makes progress.
+Different roots at the same index are an anomaly. Skipped replicas are only counted, but the verdict
+is unknown if fewer than two replicas of a region were compared.
+
+An operation that waits for recovery also reports what is ``unfinished`` in each region, as phrases
+such as "has a learner". It is repeated until nothing is unfinished and no replica is skipped. If a
+region never reaches that state, the verdict is unknown, because it might still recover. Regions may
+keep splitting, merging and moving, as long as each one makes progress.
 """
 
 from __future__ import annotations
@@ -20,17 +25,18 @@ from typing import Any, Final
 
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.kinds import NOT_RECOVERED, REPLICAS
-from splitbrain.checkers.result_text import anomaly, result, unknown
+from splitbrain.checkers.result_text import anomaly, because, result, step, unknown
 from splitbrain.checkers.verdict import Anomaly, Result
 from splitbrain.history.history import History
 from splitbrain.history.op import Op
 
 DIVERGENCE: Final = "replica-divergence"
 KEYS_SHOWN: Final = 5
+_KEYS_IN_STEPS: Final = 3
 
 
 def is_complete(value: Any) -> bool:
-    """Whether every replica of every region was compared."""
+    """Return whether every replica of every region was compared."""
     return bool(value) and all(
         region["roots"] and not region["skipped"] and not region.get("unfinished")
         for region in value
@@ -38,7 +44,10 @@ def is_complete(value: Any) -> bool:
 
 
 class ReplicaChecker:
-    """All replicas of a region were equal whenever they were compared (not with ``--check none``)."""
+    """Checks that all replicas of a region were identical whenever they were compared.
+
+    It does not run with ``--check none``.
+    """
 
     def check(self, history: History, options: Mapping[str, Any], budget: Budget) -> Result:
         checks = [op for op in history if op.f == REPLICAS and op.type == "ok"]
@@ -65,18 +74,15 @@ class ReplicaChecker:
         if not anomalies and missing_recovery is None and (regions_not_compared or not regions):
             text = f"fewer than two replicas {''.join(regions_not_compared[:1])}were compared"
             return unknown("not-compared", text, stats=stats, kernel=REPLICAS)
-        summary = (
-            f"{stats['compared']} replicas of {len(regions)} regions have the same "
-            f"{stats['keys']} keys; {stats['skipped']} skipped"
-        )
+        summary = "all compared replicas are identical"
         return result(REPLICAS, anomalies, stats, summary)
 
 
 def _missing_recovery(history: History) -> str | None:
-    """What the first region that has not recovered still lacks.
+    """Describe what is still unfinished in the first region that has not recovered.
 
-    Empty if all regions have recovered and were compared.  None if no operation waited for that, or if
-    no single region remained unrecovered.
+    Return "" if all regions have recovered and were compared. Return None if no operation waited
+    for recovery, or if no single region stayed unrecovered throughout.
     """
     waiting = [
         op.index for op in history if op.f == REPLICAS and op.type == "invoke" and op.value
@@ -89,7 +95,7 @@ def _missing_recovery(history: History) -> str | None:
         if op.f == REPLICAS and op.type == "ok" and op.index > waiting[0]
     ]
     if not comparisons or not comparisons[-1]:
-        return "after the last heal the replicas could not be compared"
+        return "the replicas could not be compared after the last fault was healed"
     recent = comparisons[len(comparisons) // 2 :]
     region = next(
         (
@@ -101,13 +107,15 @@ def _missing_recovery(history: History) -> str | None:
     )
     if region is None:
         return "" if is_complete(comparisons[-1]) else None
-    lagging = f"has replicas that lag behind, on {' and '.join(region['skipped'])}"
+    lagging = f"has lagging replicas on {' and '.join(region['skipped'])}"
     texts = region.get("unfinished") or [lagging]
-    return f"after the last heal region {region['region']} still {', '.join(texts)}"
+    return (
+        f"after the last fault was healed, region {region['region']} still {', '.join(texts)}"
+    )
 
 
 def _lacked_recovery(regions: Sequence[Mapping[str, Any]], number: int) -> bool:
-    """Whether this region had not recovered yet."""
+    """Return whether the given region had not yet recovered in this comparison."""
     return not regions or any(
         region["region"] == number and not is_complete([region]) for region in regions
     )
@@ -115,29 +123,43 @@ def _lacked_recovery(regions: Sequence[Mapping[str, Any]], number: int) -> bool:
 
 def _anomaly(op: Op, region: Mapping[str, Any]) -> Anomaly:
     diff = region.get("diff") or []
-    differences = (
-        "; ".join(map(_difference_text, diff[:KEYS_SHOWN])) or f"roots {region['roots']}"
-    )
+    differences = [_difference_text(difference) for difference in diff[:KEYS_SHOWN]]
+    differences = differences or [f"the root hash is {_values_text(region['roots'])}"]
     count = len(diff) + region.get("more", 0)
-    rest = f"; {count} differences" if count > KEYS_SHOWN else ""
-    where = f"region {region['region']} differ at index {region['index']}"
-    key = diff[0]["key"] if diff else None
-    picture = {"region": region["region"], "diff": diff[:KEYS_SHOWN]}
+    total = [f"{count} entries differ in total"] if count > KEYS_SHOWN else []
+    replicas = f"the replicas of region {region['region']}"
+    index = f"log index {region['index']}"
+    steps = (
+        step(op, f"{replicas} were compared at {index}"),
+        *(because(text) for text in differences[:_KEYS_IN_STEPS]),
+        because("replicas that applied the same log entries must have the same data"),
+    )
     return anomaly(
-        DIVERGENCE, f"replicas of {where}: {differences}{rest}", op, key=key, **picture
+        DIVERGENCE,
+        f"{replicas} differ at {index}: {'; '.join([*differences, *total])}",
+        op,
+        key=diff[0]["key"] if diff else None,
+        steps=steps,
+        region=region["region"],
+        diff=diff[:KEYS_SHOWN],
     )
 
 
 def _difference_text(difference: Mapping[str, Any]) -> str:
-    at = f" at {difference['version']}" if difference["version"] else ""
+    version = f" at version {difference['version']}" if difference["version"] else ""
+    entry = f"key {difference['key']}{version} in column {difference['column']}"
+    return f"{entry} is {_values_text(difference['held'])}"
+
+
+def _values_text(values: Mapping[str, Any]) -> str:
+    """Format the value on each node, as in ``5 on n1 and n2, but absent on n3``."""
     nodes_of_value: dict[Any, list[str]] = {}
-    for node, value in difference["held"].items():
+    for node, value in values.items():
         nodes_of_value.setdefault(value, []).append(node)
-    values = ", ".join(
-        f"{' '.join(nodes)}: {'nothing' if value is None else value}"
+    return ", but ".join(
+        f"{'absent' if value is None else value} on {' and '.join(nodes)}"
         for value, nodes in nodes_of_value.items()
     )
-    return f"{difference['column']} {difference['key']}{at} ({values})"
 
 
 CHECKERS = {"replicas": ReplicaChecker}
